@@ -37,8 +37,8 @@ const keepEnvironments = 7 * 24 * time.Hour
 
 // diskBudget is what a node has said about its disk; see fsm.Heartbeat.
 type diskBudget struct {
-	bytes   int64
-	isTight bool
+	bytes          int64
+	isTight, isLow bool
 }
 
 // smallestBudget returns the smallest budget of the voters that answer, and the name of its node. It leaves out
@@ -46,9 +46,8 @@ type diskBudget struct {
 func (w *workers) smallestBudget() (smallest diskBudget, node string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for number := range w.budgeted {
-		n := w.byNumber[number]
-		if b := n.budget; b.bytes > 0 && n.Node != nil && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
+	for _, n := range w.voters {
+		if b := n.budget; b.bytes > 0 && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
 			smallest, node = b, n.Name
 		}
 	}

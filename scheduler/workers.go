@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -32,8 +31,7 @@ type workers struct {
 	nodes    []*member          // guarded by mu, with all their fields
 	byNumber map[uint32]*member // the same, and those whose heartbeat came before refresh; guarded by mu
 	numbers  map[string]uint32  // of nodes, by id; guarded by mu
-	budgeted map[uint32]bool    // nodes that have reported a disk budget, which light ones do not; guarded by mu
-	lowDisk  map[uint32]bool    // nodes that last reported too little free disk space; guarded by mu
+	voters   []*member          // those that were voters at one of their heartbeats; only their disks count; guarded by mu
 	commit   delay              // of log entries; guarded by mu
 }
 
@@ -75,7 +73,7 @@ func (w *workers) noteCommit(took time.Duration) {
 }
 
 func newWorkers(cfg *Config, touch func(uint32)) *workers {
-	w := &workers{cfg: cfg, touch: touch, budgeted: map[uint32]bool{}, lowDisk: map[uint32]bool{}}
+	w := &workers{cfg: cfg, touch: touch}
 	w.refresh()
 	return w
 }
@@ -116,9 +114,7 @@ func (w *workers) refresh() {
 			m.worker.Refused = w.cfg.RefusedPacks(n)
 		}
 	}
-	isForgotten := func(number uint32, _ bool) bool { return w.byNumber[number] == nil }
-	maps.DeleteFunc(w.lowDisk, isForgotten)
-	maps.DeleteFunc(w.budgeted, isForgotten)
+	w.voters = slices.DeleteFunc(w.voters, func(m *member) bool { return !slices.Contains(w.nodes, m) })
 }
 
 // heartbeat records a heartbeat. more is true if the node can take more tasks than before.
@@ -143,20 +139,16 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	more = m.worker.Report(h) || m.heardBoot != n.Boot || now.Sub(m.lastHeartbeat) >= maxHeartbeatAge
 	more, m.worker.Unreachable = more || m.worker.Unreachable && !unreachable, unreachable
 	m.worker.HasTimeLimit, m.endsAt = h.TimeLeftMs > 0, now.Add(time.Duration(h.TimeLeftMs)*time.Millisecond)
-	m.lastHeartbeat, m.heardBoot, m.budget, m.progress = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}, progress
+	m.lastHeartbeat, m.heardBoot, m.progress = now, n.Boot, progress
+	m.budget = diskBudget{h.DiskBudget, h.DiskTight, h.DiskLow}
 	if h.RoundTripUs > 0 {
 		m.roundTrip.add(time.Duration(h.RoundTripUs) * time.Microsecond)
 	}
 	if more {
 		w.touch(n.Number)
 	}
-	if h.DiskBudget > 0 {
-		w.budgeted[n.Number] = true
-	}
-	if h.DiskLow {
-		w.lowDisk[n.Number] = true
-	} else {
-		delete(w.lowDisk, n.Number)
+	if w.cfg.Cluster.IsVoter(n.Id) && !slices.Contains(w.voters, m) {
+		w.voters = append(w.voters, m)
 	}
 	return more, nil
 }
@@ -184,11 +176,8 @@ func (w *workers) heardFromMost() bool {
 func (w *workers) shortOfDisk() *fsm.Node {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.lowDisk) == 0 {
-		return nil
-	}
-	for _, n := range w.nodes {
-		if w.lowDisk[n.Number] && w.isLiveVoter(n) {
+	for _, n := range w.voters {
+		if n.budget.isLow && w.isLiveVoter(n) {
 			return n.Node
 		}
 	}
@@ -197,7 +186,7 @@ func (w *workers) shortOfDisk() *fsm.Node {
 
 // isLiveVoter reports whether a node votes and sends heartbeats. mu is held.
 func (w *workers) isLiveVoter(n *member) bool {
-	return !n.Down && time.Since(n.lastHeartbeat) < maxHeartbeatAge && w.cfg.Cluster.IsVoter(n.Id)
+	return n.Node != nil && !n.Down && time.Since(n.lastHeartbeat) < maxHeartbeatAge && w.cfg.Cluster.IsVoter(n.Id)
 }
 
 // observe finds nodes that requeue tasks without having started them. Other tasks use their
