@@ -439,14 +439,15 @@ func limitOf(u fsm.LimitUse) limitID {
 
 // takeSlots counts a task for its limits. If one of them does not let the task start now, takeSlots
 // returns that limit and false.
-func (a *assigner) takeSlots(limits []fsm.LimitUse) (full limitID, ok bool) {
+func (r *Round) takeSlots(limits []fsm.LimitUse) (full limitID, ok bool) {
 	for _, u := range limits {
-		if u.Free-a.taken[limitOf(u)] <= 0 {
+		if u.Free-r.taken[limitOf(u)] <= 0 {
 			return limitOf(u), false
 		}
 	}
 	for _, u := range limits {
-		a.taken[limitOf(u)]++
+		r.taken[limitOf(u)]++
+		r.slots = append(r.slots, limitOf(u))
 	}
 	return limitID{}, true
 }

@@ -93,14 +93,12 @@ func (r *Round) AssignReaders() (assigns []*fsm.Assign, isAwaited bool) {
 		return nil, false
 	}
 	readers, isAwaited := r.state.ReadiedBy(r.succeeding)
-	hasFreed := false
 	for _, task := range readers {
 		queue := r.QueueOf(task)
 		if r.isLimited(task.Type, task.Limit) || task.Latest || !r.isNext(queue, task) {
 			break // the later ones must not overtake it
 		}
-		if !hasFreed {
-			hasFreed = true
+		if len(assigns) == 0 {
 			r.freeSucceeding()
 		}
 		next := fsm.Assignment{Key: fsm.Key(task.Key), Type: task.Type, Attempt: task.Attempt + 1}

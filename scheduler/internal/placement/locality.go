@@ -99,9 +99,8 @@ func (l *locality) add(node uint32, files []*fsm.File) []*value {
 // NoteUpload records that a node has received a file.
 func (r *Round) NoteUpload(node uint32, b *fsm.Blob) { r.locality.add(node, []*fsm.File{{Blob: b}}) }
 
-// NoteResult records where the files of a result are, and a worker that may have a model.
+// NoteResult records where the files of a result are.
 func (r *Round) NoteResult(f *fsm.Finish) {
-	r.noteSlowStart(f)
 	if !slices.ContainsFunc(f.Files, isLarge) {
 		return
 	}

@@ -24,12 +24,9 @@ type slowStart struct {
 	at   time.Time
 }
 
-func (r *Round) noteSlowStart(f *fsm.Finish) {
-	if f.Usage.GetImportUs() < minSlowStart.Microseconds() {
-		return
-	}
-	if task := r.endedBy(f); task != nil {
-		r.slowStarts = append(r.slowStarts, slowStart{task.NodeBoot.GetNode(), fsm.PackKey(task.Type, task.Release), r.now})
+func (p *Placer) noteSlowStart(task *fsm.Task, f *fsm.Finish, now time.Time) {
+	if f.Usage.GetImportUs() >= minSlowStart.Microseconds() {
+		p.slowStarts = append(p.slowStarts, slowStart{task.NodeBoot.GetNode(), fsm.PackKey(task.Type, task.Release), now})
 	}
 }
 

@@ -42,7 +42,7 @@ type Config struct {
 	IsVoter       func(id string) bool
 	Self          string
 	WarmProcesses func(fsm.QueueKey) int
-	IsHeld        func(fsm.PendingTask) bool // it must not start now; nil means that none is held
+	IsHeld        func(fsm.PendingTask) bool // it must not start now
 }
 
 // Placer has what a leader remembers from one log entry to the next. Any goroutine may call Remove, Touch, Fits,
@@ -82,15 +82,6 @@ func New(cfg Config) *Placer {
 		reservations: reservations{served: map[fsm.QueueKey]time.Time{}},
 		outcomes:     outcomes{doubted: map[kind]*history{}},
 	}
-}
-
-func (p *Placer) isHeld(task fsm.PendingTask) bool { return p.cfg.IsHeld != nil && p.cfg.IsHeld(task) }
-
-// isLineHeld reports whether the first task of a line is held.
-func (p *Placer) isLineHeld(line *fsm.Line) bool {
-	var first fsm.PendingTask
-	p.state.VisitPending(line, 0, func(task fsm.PendingTask) bool { first = task; return false })
-	return p.isHeld(first) // not during the visit, which holds the state's lock
 }
 
 // Plan has the tasks that one log entry starts.

@@ -231,9 +231,11 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 		if _, ok := a.firstServed(queue, nil); !ok {
 			continue
 		}
-		a.narrowToOwners(queue)
-		blocked = a.ableTo(queue)
-		if len(blocked) == 0 || a.hasRoom(queue, pace{}) {
+		blocked = slices.DeleteFunc(a.ableTo(queue), func(w *Worker) bool {
+			_, servesOne := a.firstServed(queue, []*Worker{w})
+			return !servesOne
+		})
+		if len(blocked) == 0 || slices.ContainsFunc(blocked, func(w *Worker) bool { return w.hasRoom(queue, pace{}) }) {
 			return nil, false // these tasks wait for another node, or start in a moment
 		}
 	}

@@ -43,7 +43,7 @@ type Round struct {
 func (p *Placer) Begin(roster *Roster, e Entry, requested iter.Seq[*fsm.Command]) *Round {
 	ended, succeeding := p.readFinishes(requested, sync.OnceValue(roster.List), e.Now)
 	p.slowStarts = slices.DeleteFunc(p.slowStarts, func(s slowStart) bool { return e.Now.Sub(s.at) > slowStartCounts })
-	p.listTouched(ended)
+	p.listTouched()
 	a := p.newAssigner(nil, e.Now)
 	if a.roster, a.isLarge = roster, roster.Count > manyWorkers; !a.isLarge {
 		a.includeAll()
@@ -83,6 +83,7 @@ func (p *Placer) readFinishes(
 		if task == nil {
 			continue
 		}
+		p.noteSlowStart(task, f, now)
 		if f.Error == nil {
 			succeeding = append(succeeding, task)
 			p.locality.noteOutput(task, f)
@@ -93,6 +94,7 @@ func (p *Placer) readFinishes(
 		if n := len(ended); n == 0 || ended[n-1].node != node || ended[n-1].Work != work ||
 			ended[n-1].isDoubted != isDoubted {
 			ended = append(ended, endedWork{node: node, Work: work, isDoubted: isDoubted})
+			p.Touch(node)
 		}
 		ended[len(ended)-1].add(time.Duration(f.RunUs) * time.Microsecond)
 	}
@@ -240,11 +242,6 @@ func (r *Round) AssignPending(isFull func() bool, add func(*fsm.Assign)) (search
 		}
 		add(assign)
 		r.Pending = append(r.Pending, p)
-		if p.Limited {
-			for _, u := range r.state.LimitsOf(p.Key) {
-				r.slots = append(r.slots, limitOf(u))
-			}
-		}
 	}
 	return r.passedOver >= maxPassedOver
 }

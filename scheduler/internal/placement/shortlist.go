@@ -44,12 +44,9 @@ func (p *Placer) Touch(number uint32) {
 }
 
 // listTouched puts the nodes that may have more room into the first tier of all shortlists. Searches sort them out.
-func (p *Placer) listTouched(ended []endedWork) {
+func (p *Placer) listTouched() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, e := range ended {
-		p.touched.push(e.node)
-	}
 	for len(p.touched.numbers) > 0 {
 		number := p.touched.pop()
 		for _, l := range p.shortlists {

@@ -286,7 +286,7 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, record *fsm.Task) {
 			continue
 		}
 		best.tasks = best.tasks[1:]
-		if r.isHeld(task) {
+		if r.cfg.IsHeld(task) {
 			if r.held++; r.held <= maxPassedOver { // a later task with its limit key may start
 				best.passed = append(best.passed, task)
 			}

@@ -94,23 +94,19 @@ func (s *survey) mayServe(w *Worker, t *Waiting) bool {
 func (s *survey) countStartable() (held map[string]bool) {
 	held, lines := map[string]bool{}, s.state.StartableLines()
 	for line, n := range lines {
-		if s.isLineHeld(line) {
+		first := s.startOf(line, min(n, 1+maxTimeoutsRead/len(lines)))
+		if first == nil {
 			held[line.Owner] = true
 			continue
 		}
-		var keys []fsm.Key
-		s.state.VisitPending(line, 0, func(t fsm.PendingTask) bool {
-			keys = append(keys, t.Key)
-			return len(keys) < min(n, 1+maxTimeoutsRead/len(lines))
-		})
 		last := new(tally)
-		for _, key := range keys {
-			if task, _ := s.state.TaskByKey(key); task != nil { // Apply reports a damaged record
+		for _, p := range first {
+			if task, _ := s.state.TaskByKey(p.Key); task != nil { // Apply reports a damaged record
 				last = s.note(task)
 				last.startable++
 			}
 		}
-		last.startable += n - len(keys)
+		last.startable += n - len(first)
 	}
 	return held
 }

@@ -25,28 +25,30 @@ func (w *Worker) serves(owner string) bool {
 // it returns the first of all. It leaves out lines that begin with a held task.
 func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm.PendingTask, ok bool) {
 	servesAll := len(workers) == 0 || slices.ContainsFunc(workers, func(w *Worker) bool { return len(w.Users) == 0 })
-	if p, found := a.state.FirstPending(queue); !found || servesAll && !a.isHeld(p) {
+	if p, found := a.state.FirstPending(queue); !found || servesAll && !a.cfg.IsHeld(p) {
 		return p, found
 	}
 	for _, head := range a.state.AppendLineHeads(nil, queue) {
-		isServed := servesAll || slices.ContainsFunc(workers, func(w *Worker) bool { return w.serves(head.Line.Owner) })
-		if !isServed || a.isLineHeld(head.Line) {
+		if !servesAll && !slices.ContainsFunc(workers, func(w *Worker) bool { return w.serves(head.Line.Owner) }) {
 			continue
 		}
-		a.state.VisitPending(head.Line, 0, func(p fsm.PendingTask) bool {
+		for _, p := range a.startOf(head.Line, 1) {
 			if !ok || p.Priority > first.Priority || p.Priority == first.Priority && p.Order < first.Order {
 				first, ok = p, true
 			}
-			return false
-		})
+		}
 	}
 	return first, ok
 }
 
-// narrowToOwners makes ableTo leave out the workers that serve none of the users who wait in a queue.
-func (a *assigner) narrowToOwners(queue fsm.QueueKey) {
-	heads := a.state.AppendLineHeads(nil, queue)
-	a.able[queue] = slices.DeleteFunc(a.ableTo(queue), func(w *Worker) bool {
-		return !slices.ContainsFunc(heads, func(h fsm.LineHead) bool { return w.serves(h.Line.Owner) })
+// startOf returns the first n tasks of a line. It returns nil if the first is held.
+func (a *assigner) startOf(line *fsm.Line, n int) (tasks []fsm.PendingTask) {
+	a.state.VisitPending(line, 0, func(task fsm.PendingTask) bool {
+		tasks = append(tasks, task)
+		return len(tasks) < n
 	})
+	if len(tasks) > 0 && a.cfg.IsHeld(tasks[0]) { // not during the visit, which holds the state's lock
+		return nil
+	}
+	return tasks
 }
