@@ -81,7 +81,7 @@ func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64,
 	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.Load()))
 	if l.link.IsLeader() {
 		index, err = l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
-		l.accept(l.sched.DiskBudget(), l.scriptsFor(h)) // only here, because DiskBudget looks at all nodes
+		l.accept(l.sched.DiskBudget(), l.scriptsFor(h)) // only here, to keep the answers to others cheap
 		return index, err
 	}
 	body, err := h.MarshalVT()

@@ -15,7 +15,7 @@ import (
 // uses the network, and they do not read the clock, print or start goroutines.
 func TestDecisionsDoNoIO(t *testing.T) {
 	pure := []string{
-		"cmp", "container/heap", "container/list", "errors", "iter", "maps", "math", "slices", "strconv", "strings", "sync", "sync/atomic",
+		"cmp", "container/heap", "errors", "iter", "maps", "math", "slices", "strconv", "strings", "sync", "sync/atomic",
 		"github.com/google/btree", "google.golang.org/protobuf/proto", "pytasks/scheduler/internal/placement",
 		"fmt", "time", "pytasks/fsm", // except for the names below
 	}

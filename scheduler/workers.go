@@ -31,7 +31,7 @@ type workers struct {
 	nodes    []*member          // guarded by mu, with all their fields
 	byNumber map[uint32]*member // the same, and those whose heartbeat came before refresh; guarded by mu
 	numbers  map[string]uint32  // of nodes, by id; guarded by mu
-	voters   []*member          // those that were voters at one of their heartbeats; only their disks count; guarded by mu
+	voters   []*member          // those that have reported their disks as voters, because no others count; guarded by mu
 	commit   delay              // of log entries; guarded by mu
 }
 
@@ -147,7 +147,7 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	if more {
 		w.touch(n.Number)
 	}
-	if w.cfg.Cluster.IsVoter(n.Id) && !slices.Contains(w.voters, m) {
+	if (h.DiskBudget > 0 || h.DiskLow) && !slices.Contains(w.voters, m) && w.cfg.Cluster.IsVoter(n.Id) {
 		w.voters = append(w.voters, m)
 	}
 	return more, nil

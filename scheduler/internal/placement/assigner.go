@@ -152,9 +152,8 @@ func (w *Worker) isAble(queue fsm.QueueKey) bool { return w != nil && w.Alive &&
 
 // prepares reports whether a live worker will be able to run a user's tasks in a queue once it has their release.
 func (w *Worker) prepares(queue fsm.QueueKey, owner string) bool {
-	return w.Alive && !w.Packs[queue.Pack] && strings.Contains(queue.Pack, "@") && MayHavePack(w.Record, queue.Pack) &&
-		!slices.Contains(w.Refused, queue.Pack) && w.serves(owner) && HasLabels(w.Labels, queue.Where) &&
-		queue.Needs.FitsIn(w.Capacity)
+	return w.Alive && !w.Packs[queue.Pack] && strings.Contains(queue.Pack, "@") &&
+		!slices.Contains(w.Refused, queue.Pack) && (&Waiting{Queue: queue, Owner: owner}).Suits(w)
 }
 
 // canFree reports whether a worker will have room for a task in a queue once its running tasks have
@@ -374,10 +373,8 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 	}
 	// Equally loaded workers take turns. The leader keeps its turn after a short task, which it starts and commits
 	// without a call. Any node does after an open task, so that the next one finds its worker.
-	if want.isOpen {
-		a.picks++
-	} else if p.ahead == 0 || w.ID != a.cfg.Self {
-		a.picks++
+	a.picks++
+	if !want.isOpen && (p.ahead == 0 || w.ID != a.cfg.Self) {
 		a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks
 	}
 	return w

@@ -231,11 +231,12 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 		if _, ok := a.firstServed(queue, nil); !ok {
 			continue
 		}
-		blocked = slices.DeleteFunc(a.ableTo(queue), func(w *Worker) bool {
+		blocked = slices.DeleteFunc(slices.Clone(a.ableTo(queue)), func(w *Worker) bool {
 			_, servesOne := a.firstServed(queue, []*Worker{w})
 			return !servesOne
 		})
-		if len(blocked) == 0 || slices.ContainsFunc(blocked, func(w *Worker) bool { return w.hasRoom(queue, pace{}) }) {
+		hasRoom := func(w *Worker) bool { return w.hasRoom(queue, pace{}) }
+		if len(blocked) == 0 || slices.ContainsFunc(blocked, hasRoom) {
 			return nil, false // these tasks wait for another node, or start in a moment
 		}
 	}

@@ -94,8 +94,8 @@ func (s *survey) mayServe(w *Worker, t *Waiting) bool {
 func (s *survey) countStartable() (held map[string]bool) {
 	held, lines := map[string]bool{}, s.state.StartableLines()
 	for line, n := range lines {
-		first := s.startOf(line, min(n, 1+maxTimeoutsRead/len(lines)))
-		if first == nil {
+		first, isHeld := s.startOf(line, min(n, 1+maxTimeoutsRead/len(lines)))
+		if isHeld {
 			held[line.Owner] = true
 			continue
 		}

@@ -32,7 +32,8 @@ func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm
 		if !servesAll && !slices.ContainsFunc(workers, func(w *Worker) bool { return w.serves(head.Line.Owner) }) {
 			continue
 		}
-		for _, p := range a.startOf(head.Line, 1) {
+		tasks, _ := a.startOf(head.Line, 1)
+		for _, p := range tasks {
 			if !ok || p.Priority > first.Priority || p.Priority == first.Priority && p.Order < first.Order {
 				first, ok = p, true
 			}
@@ -41,14 +42,14 @@ func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm
 	return first, ok
 }
 
-// startOf returns the first n tasks of a line. It returns nil if the first is held.
-func (a *assigner) startOf(line *fsm.Line, n int) (tasks []fsm.PendingTask) {
+// startOf returns the first n tasks of a line. It returns none if the first is held.
+func (a *assigner) startOf(line *fsm.Line, n int) (tasks []fsm.PendingTask, isHeld bool) {
 	a.state.VisitPending(line, 0, func(task fsm.PendingTask) bool {
 		tasks = append(tasks, task)
 		return len(tasks) < n
 	})
 	if len(tasks) > 0 && a.cfg.IsHeld(tasks[0]) { // not during the visit, which holds the state's lock
-		return nil
+		return nil, true
 	}
-	return tasks
+	return tasks, false
 }
