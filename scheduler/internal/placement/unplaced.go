@@ -2,14 +2,34 @@ package placement
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
 	"pytasks/fsm"
 )
 
-// maxTimeoutsRead is how many records Unplaced reads, besides the first of each line.
-const maxTimeoutsRead = 1000
+// This file counts the tasks that wait for a node, and estimates what is behind them: the calls that their programs
+// have not sent, and how fast the present nodes get through all of that. It reads a bounded sample of the records. A
+// wrong estimate only changes the number of machines, and the next second corrects it.
+
+const (
+	// FirstArrival is how long a machine is expected to take from its order until it works, before one has arrived.
+	FirstArrival = 30 * time.Second
+	// minWork is how much work a slot of a new machine must find, unless the machine arrives in less time.
+	minWork = 30 * time.Second
+	// reportLasts is how long RunProgram.parallel counts. A living program repeats it.
+	reportLasts = 15 * time.Second
+	// startTime is how long a first task may spend on starting its worker. Until then, its age says nothing about the
+	// calls that were not sent.
+	startTime = 10 * time.Second
+	// maxTimeoutsRead is how many records Unplaced reads, besides the first of each line.
+	maxTimeoutsRead = 1000
+	// The sample of the running tasks has up to sampledTasks from each of about sampledNodes.
+	sampledNodes, sampledTasks = 64, 8
+	// maxSlots is how many equal tasks one node counts for.
+	maxSlots = 1024
+)
 
 // Waiting is a number of equal tasks that wait for a node.
 type Waiting struct {
@@ -40,6 +60,24 @@ func (t *Waiting) Take(room *fsm.Amounts) (n int) {
 	return n
 }
 
+// Wanted returns how many of the tasks are worth a place on machines that need some time to arrive.
+func (t *Waiting) Wanted(arrival time.Duration) int {
+	if t.Slots == 0 || t.Each == 0 {
+		return t.Count
+	}
+	left := float64(t.Count+t.promised+t.Later) - float64(t.Slots)*float64(arrival/t.Each)
+	places := left * min(1, t.Each.Seconds()/max(time.Second, min(arrival, minWork)).Seconds())
+	return int(max(0, min(places-float64(t.promised), float64(t.Count))))
+}
+
+// TakeAfter is Take for the room on a machine that needs some time to arrive.
+func (t *Waiting) TakeAfter(arrival time.Duration, room *fsm.Amounts) int {
+	wanted := Waiting{Queue: t.Queue, Count: t.Wanted(arrival)}
+	n := wanted.Take(room)
+	t.Count, t.promised = t.Count-n, t.promised+n
+	return n
+}
+
 // Suits reports whether a worker that has the pack could run the tasks if it had nothing else to do.
 func (t *Waiting) Suits(w *Worker) bool {
 	return MayHavePack(w.Record, t.Queue.Pack) && w.allows(t.Owner, t.TimeoutMs) &&
@@ -52,6 +90,32 @@ func (t *Waiting) places(tasks int) int {
 		return groupOf(t.Queue).processesFor(tasks)
 	}
 	return tasks
+}
+
+// survey has the kinds of tasks that wait or run, as far as their records were read.
+type survey struct {
+	*assigner
+	clockMs int64 // by the members' clocks
+	kinds   map[Waiting]*tally
+	sources map[source][]*tally        // the kinds that each was seen with
+	ages    map[string][]time.Duration // of the running tasks, by type
+	oldest  time.Duration              // the highest of ages
+}
+
+// tally counts the tasks of one kind. The calls that share a process count singly here.
+type tally struct {
+	example      *fsm.Task
+	startable    int
+	unsent       int // would be sent and start if the nodes had room
+	later        int
+	tasks, calls int // in the sample
+}
+
+// source is a run or a step of a workflow, which may have more tasks to come.
+type source struct {
+	owner, run string
+	workflow   fsm.Key
+	step       uint32
 }
 
 // Unplaced returns the tasks, sent or not, that their limits would let start, and for which no node has free resources.
@@ -109,4 +173,133 @@ func (s *survey) countStartable() (held map[string]bool) {
 		last.startable += n - len(first)
 	}
 	return held
+}
+
+// note adds a task to the sample, and returns the tally of its kind.
+func (s *survey) note(task *fsm.Task) *tally {
+	kind := Waiting{
+		Queue: newQueueKey(fsm.PackKey(task.Type, task.Release), task), Owner: task.Owner, TimeoutMs: task.TimeoutMs,
+		taskType: task.Type,
+	}
+	if s.kinds[kind] == nil {
+		s.kinds[kind] = &tally{example: task}
+	}
+	t, from := s.kinds[kind], source{owner: task.Owner, run: task.Run}
+	t.tasks, t.calls = t.tasks+1, t.calls+max(1, int(task.Calls))
+	if ref := task.Step; ref.GetPart() > 0 {
+		from = source{workflow: fsm.Key(ref.Workflow), step: ref.Step}
+	} else if task.Run == "" || task.Calls == 0 || task.Open {
+		return t
+	}
+	if !slices.Contains(s.sources[from], t) {
+		s.sources[from] = append(s.sources[from], t)
+	}
+	return t
+}
+
+// sampleRunning reads some of the running tasks, except those of held users.
+func (s *survey) sampleRunning(held map[string]bool) {
+	for i := 0; i < len(s.workers); i += 1 + len(s.workers)/sampledNodes {
+		assigned := s.state.Assigned(s.workers[i].Number)
+		for j := 0; j < len(assigned); j += 1 + len(assigned)/(sampledTasks+1) {
+			if task, _ := s.state.TaskByKey(assigned[j].Key); task.GetStatus() == fsm.Status_STARTED && !held[task.Owner] {
+				s.note(task)
+				age := time.Duration(max(1, s.clockMs-task.AssignedMs)) * time.Millisecond
+				s.ages[task.Type], s.oldest = append(s.ages[task.Type], age), max(s.oldest, age)
+			}
+		}
+	}
+}
+
+// lasts returns how long a task of a type takes at least, or 0 if none has run. isKnown means that some have ended.
+func (s *survey) lasts(taskType string) (d time.Duration, isKnown bool) {
+	s.durations.mu.Lock()
+	ended, isKnown := s.durations.byType[taskType]
+	s.durations.mu.Unlock()
+	var sum, oldest time.Duration
+	for _, age := range s.ages[taskType] {
+		sum, oldest = sum+age, max(oldest, age)
+	}
+	if !isKnown {
+		return oldest, false
+	}
+	meanAge := sum / time.Duration(max(1, len(s.ages[taskType])))
+	return max(time.Duration(ended.mean*float64(time.Second)), meanAge, time.Microsecond), true
+}
+
+// addUnsent divides what each source has not sent among the kinds that it was seen with.
+func (s *survey) addUnsent() {
+	for from, kinds := range s.sources {
+		calls, sent, parallel := s.unsentOf(from)
+		for _, t := range kinds {
+			if d, isKnown := s.lasts(t.example.Type); !isKnown && d > 0 && d < startTime {
+				continue
+			}
+			perTask := float64(t.calls) / float64(t.tasks)
+			tasks := int(math.Ceil(float64(calls) / perTask / float64(len(kinds))))
+			now := max(0, min(tasks, parallel-int(float64(sent)/perTask)))
+			t.unsent, t.later = t.unsent+now, t.later+tasks-now
+		}
+	}
+}
+
+// unsentOf returns how many calls a source has yet to send, and how many of its others are unfinished. parallel is how
+// many tasks it would have at once on a larger cluster, or 0 if it would send no more than now.
+func (s *survey) unsentOf(from source) (calls, sent, parallel int) {
+	if from.run == "" {
+		w, _ := s.state.Workflow(from.workflow.String())
+		if int(from.step) >= len(w.GetSteps()) {
+			return 0, 0, 0
+		}
+		step, _ := s.state.TaskByKey(fsm.Key(w.Steps[from.step].Task))
+		return int(step.GetParts().GetTotal() - step.GetParts().GetCreated()), 0, 0
+	}
+	r, err := s.state.Run(from.owner, from.run)
+	if err != nil || r.Program == nil || r.Cancelled {
+		return 0, 0, 0
+	}
+	if s.clockMs-r.ReportedMs < reportLasts.Milliseconds() {
+		parallel = int(r.Program.Parallel)
+	}
+	if calls = r.Unsent(); r.Program.Total == 0 { // an input without a length has probably as much again
+		calls = int(r.Calls.Done)
+	}
+	return calls, r.OpenCalls.Running + r.OpenCalls.Waiting, parallel
+}
+
+// waiting returns the tasks of a kind.
+func (s *survey) waiting(kind Waiting, t *tally) Waiting {
+	for _, limit := range s.state.LimitsOf(fsm.Key(t.example.Key)) {
+		allowed := max(0, min(t.unsent, limit.Free-t.startable))
+		t.unsent, t.later = allowed, t.later+t.unsent-allowed+max(0, limit.Pending-t.startable)
+	}
+	kind.Count, kind.Later = kind.places(t.startable+t.unsent), kind.places(t.later)
+	kind.Unsent = kind.Count - kind.places(t.startable)
+	if kind.Count > 0 {
+		s.addPace(&kind)
+	}
+	return kind
+}
+
+// addPace sets Slots and Each. Tasks are expected to keep the room that their type has now. If it has none, they get
+// that of the tasks in their way, which take as long as the oldest has.
+func (s *survey) addPace(t *Waiting) {
+	own, all := 0, 0
+	for _, w := range s.workers {
+		if !s.mayServe(w, t) {
+			continue
+		}
+		fit, room, ofType := Waiting{Queue: t.Queue, Count: maxSlots}, w.Capacity, 0
+		for work, n := range w.load {
+			if work.Type == t.taskType {
+				ofType += n
+			}
+		}
+		n := fit.Take(&room)
+		own, all = own+min(n, t.places(ofType)), all+n
+	}
+	t.Slots = own
+	if t.Each, _ = s.lasts(t.taskType); own == 0 {
+		t.Slots, t.Each = all, max(t.Each, s.oldest)
+	}
 }
