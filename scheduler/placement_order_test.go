@@ -315,3 +315,16 @@ func TestStateOfRelease(t *testing.T) {
 		}
 	})
 }
+
+// TestStateOfReleaseKeepsOrder: such a State does not tell priorities, so no task may count as less urgent.
+func TestStateOfReleaseKeepsOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := lead(t, Config{}, 1)
+		term := d.leadWith(struct{ State }{d.state})
+		d.teach(term, "p.f", time.Millisecond)
+		d.queue(d.task("p.f", placed(1)), d.task("p.f", placed(1)))
+		keys := d.queue(d.task("p.long"))
+		term.commit()
+		d.is(fsm.Status_PENDING, keys...)
+	})
+}

@@ -580,13 +580,6 @@ func (a *assigner) maxTimeoutMs(task fsm.PendingTask, p pace) int64 {
 	return longest
 }
 
-// narrowTo makes ableTo leave out the workers that cannot take a task, for all of its queue.
-func (a *assigner) narrowTo(task fsm.PendingTask) {
-	if record, _ := a.state.TaskByKey(task.Key); record != nil { // Apply reports a damaged record
-		a.able[task.Queue] = a.trustedFor(task.Queue, record)
-	}
-}
-
 func (a *assigner) timeoutOf(p fsm.PendingTask) int64 {
 	task, _ := a.state.TaskByKey(p.Key) // AssignPending skips a task that it cannot read
 	return task.GetTimeoutMs()

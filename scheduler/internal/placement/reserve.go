@@ -83,7 +83,9 @@ func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	for queue := range nodes.pending {
 		if first, ok := nodes.firstServed(queue, nodes.ableTo(queue)); ok {
 			waiting = append(waiting, first)
-			nodes.narrowTo(first)
+			if record, _ := p.state.TaskByKey(first.Key); record != nil { // Apply reports a damaged record
+				nodes.able[queue] = nodes.trustedFor(queue, record) // from here on, only the workers for this task count
+			}
 		}
 	}
 	slices.SortFunc(waiting, func(a, b fsm.PendingTask) int {
