@@ -152,7 +152,6 @@ func (t *term) exceeds(p *fsm.Purge) bool {
 
 // storeUsage is a State that can be fitted to a disk, as fsm.State can.
 type storeUsage interface {
-	Applied() uint64
 	Size() int64
 	UsedUploads() int64
 }
@@ -165,7 +164,7 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 		return nil
 	}
 	budget, node := t.workers.smallestBudget()
-	fresh := t.firstFresh(state.Applied(), budget.isTight || t.floodedSince.Load() != nil)
+	fresh := t.firstFresh(t.state.Applied(), budget.isTight || t.floodedSince.Load() != nil)
 	if node == "" {
 		t.floodBytes.Store(0)
 		return nil
