@@ -42,7 +42,7 @@ type attempt struct {
 	inbox       *inbox // nil unless the task is open
 	log         TaskLog
 	output      *transcript.Transcript // nil unless the task is a program
-	items       *taskpacks.Items       // what the code has yielded; apart from the attempt, because recentLogs keeps that
+	items       *taskpacks.Items       // what the code has yielded
 	started     time.Time              // set before the code starts
 	timeout     time.Duration          // set before the code starts
 	toDeadline  bool                   // timeout ends at the deadline of the task; set before the code starts
@@ -54,7 +54,7 @@ type attempt struct {
 	accepted time.Time       // when it came to this node
 	gpus     gpuSamples      // of its cards while it runs
 	taken    time.Time       // when it got its resources
-	worker   int             // see room.takeWorker
+	worker   int             // the lowest number that no other running attempt had; timelines have a row for each
 	usage    taskpacks.Usage // what its func has measured
 	loading  time.Duration   // how long it took to fetch its arguments
 	storing  time.Duration   // how long it took to store a large result
@@ -305,15 +305,18 @@ func (e *Executor) succeeded(
 
 // argsFor returns the arguments of an attempt in the form that its code reads, or what is wrong with them.
 func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
-	if !a.task.Tagged || a.wrongInput != nil {
-		return a.args, a.checkInput(code)
+	if a.wrongInput != nil {
+		return nil, a.wrongInput
 	}
 	if a.task.Step != nil || a.hasInputs() { // the API could check them only without the results and items in them
+		if !a.task.Tagged {
+			return a.args, code.Check(a.args)
+		}
 		if err := code.CheckTagged(a.args, nil); err != nil {
 			return nil, err
 		}
 	}
-	if code.Tags {
+	if !a.task.Tagged || code.Tags {
 		return a.args, nil
 	}
 	return rawjson.Plain(a.args), taskpacks.CheckPlain(a.task.Type, a.args)

@@ -139,7 +139,7 @@ type Executor struct {
 	idleSince         time.Time            // when an attempt last ended, or the node registered
 	stopping          chan struct{}        // closed by AnnounceStop
 	checking          bool                 // Run checks the attempts, or has been woken to do so
-	recentLogs        []recentLog          // oldest first
+	recentLogs        []*attempt           // whose code has returned, oldest first; see keepLog
 	leaving           bool                 // Leave was called
 	running, closed   bool                 // Run was called; Close was called
 }

@@ -172,11 +172,6 @@ func newFile(b *fsm.Blob, name, typ string) *fsm.File {
 	return &fsm.File{Blob: b, Name: name, Type: taskpacks.CleanMediaType(typ, name)}
 }
 
-// inResult returns the files that a result refers to, each once.
-func (f *attemptFiles) inResult(result json.RawMessage) ([]*fsm.File, error) {
-	return f.referredBy("result", result)
-}
-
 // referredBy returns the files that a value refers to, each once, so that a majority can copy them. what names the
 // value in errors.
 func (f *attemptFiles) referredBy(what string, value json.RawMessage) ([]*fsm.File, error) {

@@ -65,7 +65,7 @@ func TestFilesInResult(t *testing.T) {
 	}
 	text, _ := json.Marshal(saved)
 	result := "[" + string(text) + "," + refer(anns, "a.csv") + "," + refer(anns, "a.csv") + "]"
-	got, err := files.inResult([]byte(result))
+	got, err := files.referredBy("result", []byte(result))
 	if err != nil || len(got) != 2 || got[0].Name != "new.txt" || got[1].Name != "a.csv" || got[1].Blob.Size != 7 {
 		t.Errorf("the result has the files %v, %v; want new.txt and a.csv", got, err)
 	}
@@ -75,14 +75,14 @@ func TestFilesInResult(t *testing.T) {
 	if files.release(); store.kept != 0 {
 		t.Errorf("%d files are kept for ever", store.kept)
 	}
-	if _, err := files.inResult([]byte(refer(bobs, "b.csv"))); !taskpacks.IsPermanent(err) {
+	if _, err := files.referredBy("result", []byte(refer(bobs, "b.csv"))); !taskpacks.IsPermanent(err) {
 		t.Errorf("a file of somebody else: %v, want a permanent error", err)
 	}
 	many := make([]string, fsm.MaxFiles+1)
 	for i := range many {
 		many[i] = refer(anns, fmt.Sprint(i))
 	}
-	if _, err := files.inResult([]byte("[" + strings.Join(many, ",") + "]")); !taskpacks.IsPermanent(err) {
+	if _, err := files.referredBy("result", []byte("["+strings.Join(many, ",")+"]")); !taskpacks.IsPermanent(err) {
 		t.Errorf("too many files: %v, want a permanent error", err)
 	}
 }

@@ -48,6 +48,7 @@ type inputs struct {
 	held     map[string]bool // digests of their blobs that are among the values
 	depth    uint32          // the highest of the list
 	releases []func()
+	lost     []*fsm.LostInput // those that have to be made again
 }
 
 func (in *inputs) isHeld(b *fsm.Blob) bool { return in.held[string(b.Digest)] }
@@ -58,11 +59,6 @@ func (in *inputs) release() {
 	}
 	*in = inputs{}
 }
-
-// lostError means that inputs have to be made again.
-type lostError struct{ inputs []*fsm.LostInput }
-
-func (e *lostError) Error() string { return fmt.Sprintf("%d inputs are lost", len(e.inputs)) }
 
 func (a *attempt) hasInputs() bool { return a.task.Graph.GetInputs() > 0 }
 
@@ -77,20 +73,17 @@ func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {
 		return nil
 	}
 	loaded := &a.inputs
-	var stale error
 	err := retryLoading(ctx, func() (err error) {
-		if loaded.list, err = e.cfg.Values.Inputs(ctx, a.noticeIndex, a.task); errors.Is(err, fsm.ErrStale) {
-			stale, err = err, nil
-		}
+		loaded.list, err = e.cfg.Values.Inputs(ctx, a.noticeIndex, a.task)
 		return err
-	})
-	if err != nil || stale != nil {
-		return errors.Join(err, stale)
+	}, fsm.ErrStale)
+	if err != nil {
+		return err
 	}
 	var (
 		fetches errgroup.Group
 		mu      sync.Mutex // guards lost and loaded
-		lost    lostError
+		lost    []*fsm.LostInput
 	)
 	fetches.SetLimit(parallelTransfers)
 	for _, in := range loaded.list {
@@ -103,7 +96,7 @@ func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {
 			defer mu.Unlock()
 			switch {
 			case errors.Is(err, fsm.ErrNoBlob):
-				lost.inputs = append(lost.inputs, &fsm.LostInput{Key: in.Key, Remade: in.Remade})
+				lost = append(lost, &fsm.LostInput{Key: in.Key, Remade: in.Remade})
 			case err != nil:
 				return err
 			default:
@@ -112,10 +105,11 @@ func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {
 			return nil
 		})
 	}
-	if err := fetches.Wait(); err != nil || lost.inputs == nil {
+	if err := fetches.Wait(); err != nil || lost == nil {
 		return err
 	}
-	return &lost
+	loaded.lost = lost
+	return fsm.ErrNoBlob
 }
 
 func (in *inputs) add(fetched *fsm.Input, release func()) {

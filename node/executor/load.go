@@ -12,7 +12,6 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/node/internal/loops"
-	"pytasks/taskpacks"
 )
 
 const (
@@ -176,37 +175,31 @@ func (e *Executor) loadArgs(ctx context.Context, a *attempt, m *memory) error {
 
 // fillArgs puts results in place of the references to them. If that can never work, it sets a.wrongInput.
 func (e *Executor) fillArgs(ctx context.Context, a *attempt, limit int) error {
-	var wrong *results.InputError
-	var tooLarge error
-	err := retryLoading(ctx, func() error {
+	return retryLoading(ctx, func() error {
 		filled, err := e.filledArgs(ctx, a, limit)
-		switch {
-		case errors.As(err, &wrong):
+		if wrong, ok := errors.AsType[*results.InputError](err); ok {
 			a.wrongInput = wrong
-		case errors.Is(err, results.ErrTooLarge):
-			tooLarge = err
-		case err != nil:
-			return err
-		default:
-			a.args, a.files = filled.JSON, append(a.files[:len(a.files):len(a.files)], filled.Files...)
+			return nil
 		}
-		return nil
-	})
-	return errors.Join(tooLarge, err)
+		if err == nil {
+			a.args, a.files = filled.JSON, append(slices.Clip(a.files), filled.Files...)
+		}
+		return err
+	}, results.ErrTooLarge)
 }
 
-// retryLoading calls load until it succeeds, a value is lost, ctx ends, or it has been failing for loadTimeout.
-func retryLoading(ctx context.Context, load func() error) error {
+// retryLoading calls load until it succeeds, a value is lost, ctx ends, or it has been failing for loadTimeout. It also
+// stops at any of the final errors.
+func retryLoading(ctx context.Context, load func() error, final ...error) error {
 	var failingSince time.Time
 	for {
 		err := load()
 		if failingSince.IsZero() {
 			failingSince = time.Now()
 		}
-		if err == nil || errors.Is(err, fsm.ErrValueLost) || time.Since(failingSince) >= loadTimeout {
-			return err
-		}
-		if !loops.Sleep(ctx, loadRetry) {
+		isFinal := err == nil || errors.Is(err, fsm.ErrValueLost) ||
+			slices.ContainsFunc(final, func(target error) bool { return errors.Is(err, target) })
+		if isFinal || time.Since(failingSince) >= loadTimeout || !loops.Sleep(ctx, loadRetry) {
 			return err
 		}
 	}
@@ -223,25 +216,11 @@ func (e *Executor) endLoading(a *attempt, err error) context.Context {
 	}
 	e.room.giveBack(a)
 	defer e.startAttempts()
-	if lost, ok := errors.AsType[*lostError](err); ok && wanted {
-		r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: fsm.ReasonNotStarted, Lost: lost.inputs}
-		e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
-		return nil
-	}
-	if wanted && !errors.Is(err, fsm.ErrStale) {
-		e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempts(), "err", err)
-	}
 	if wanted {
-		e.requeueAttempt(a, fsm.ReasonNotStarted)
+		if a.inputs.lost == nil && !errors.Is(err, fsm.ErrStale) {
+			e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempts(), "err", err)
+		}
+		e.requeueAttempt(a, fsm.ReasonNotStarted, a.inputs.lost...)
 	}
 	return nil
-}
-
-// checkInput checks the arguments of a step, or of a task with inputs. The API could check them only without the results
-// and items in them.
-func (a *attempt) checkInput(code *taskpacks.Func) error {
-	if a.wrongInput != nil || a.task.Step == nil && !a.hasInputs() {
-		return a.wrongInput
-	}
-	return code.Check(a.args)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -87,13 +88,8 @@ func (e *Executor) inboxOf(ctx context.Context, r *fsm.OpenRequest) *inbox {
 		if isThere {
 			return a.inbox
 		}
-		if r.Number > 0 {
+		if r.Number > 0 || !loops.Sleep(ctx, pause) {
 			break
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return nil
 		}
 	}
 	return nil

@@ -58,7 +58,7 @@ func failure(err error, m mask) *fsm.Finish {
 
 // withFiles makes a failure keep the files that its exception refers to.
 func withFiles(f *fsm.Finish, files *attemptFiles) *fsm.Finish {
-	f.Files, _ = files.inResult([]byte(f.Error.Exception)) // without them, the failure is still reported
+	f.Files, _ = files.referredBy("result", []byte(f.Error.Exception)) // without them, the failure is still reported
 	return f
 }
 
@@ -246,9 +246,9 @@ func (e *Executor) finishGathered() {
 }
 
 // requeueAttempt returns an attempt to the queue of the cluster. Its code must not be running,
-// because another node may start the task at once. mu is held.
-func (e *Executor) requeueAttempt(a *attempt, reason string) {
-	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason, Unchanged: a.takesCached}
+// because another node may start the task at once. lost are inputs to make again. mu is held.
+func (e *Executor) requeueAttempt(a *attempt, reason string, lost ...*fsm.LostInput) {
+	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason, Unchanged: a.takesCached, Lost: lost}
 	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
 }
 

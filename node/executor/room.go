@@ -98,11 +98,21 @@ func (r *room) take(a *attempt) bool {
 			r.addToGroup(s)
 		}
 	}
-	a.held, a.worker = s, r.takeWorker()
+	a.held, a.worker = s, takeNumber(&r.workers)
 	s.attempts++
 	r.running++
 	r.updateLending(s)
 	return true
+}
+
+// takeNumber returns the lowest number, from 1, that is not in use, and marks it as used.
+func takeNumber(inUse *[]bool) int {
+	i := slices.Index(*inUse, false)
+	if i < 0 {
+		i, *inUse = len(*inUse), append(*inUse, false)
+	}
+	(*inUse)[i] = true
+	return i + 1
 }
 
 // giveBack ends an attempt's part in its reservation. The last attempt frees it.
@@ -432,11 +442,7 @@ func (r *room) joinable(group groupKey) (best *reservation) {
 
 // addToGroup lets other attempts join a new reservation, and gives it the lowest free number.
 func (r *room) addToGroup(s *reservation) {
-	i := slices.Index(r.numbers, false)
-	if i < 0 {
-		i, r.numbers = len(r.numbers), append(r.numbers, false)
-	}
-	r.numbers[i], s.number = true, uint64(i)+1
+	s.number = uint64(takeNumber(&r.numbers))
 	r.groups[s.group] = append(r.groups[s.group], s)
 	r.changed = r.changed || len(r.groups[s.group]) > 1
 }

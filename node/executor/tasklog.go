@@ -145,15 +145,7 @@ func (l *TaskLog) Read(ctx context.Context, at int64) (part []byte, next int64, 
 	}
 }
 
-// recentLog is the log of an attempt whose code has returned, and the last items if it failed.
-type recentLog struct {
-	key     fsm.Key
-	attempt uint32
-	log     *TaskLog
-	items   *taskpacks.Items
-}
-
-// keepLog adds the log of an attempt to recentLogs if its code has printed anything, or has failed after
+// keepLog adds an attempt to recentLogs if its code has printed anything, or has failed after
 // yielding items. mu is held.
 func (e *Executor) keepLog(a *attempt) {
 	if a.log.empty() && a.items.Empty() {
@@ -162,21 +154,29 @@ func (e *Executor) keepLog(a *attempt) {
 	if len(e.recentLogs) == maxRecentLogs {
 		e.recentLogs = append(e.recentLogs[:0], e.recentLogs[1:]...)
 	}
-	e.recentLogs = append(e.recentLogs, recentLog{fsm.Key(a.task.Key), a.task.Attempt, &a.log, a.items})
+	e.recentLogs = append(e.recentLogs, a)
+}
+
+// recentAttempt returns an attempt that is on this node or in recentLogs, or nil.
+func (e *Executor) recentAttempt(key fsm.Key, number uint32) *attempt {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if a := e.attempts[key]; a != nil && a.task.Attempt == number {
+		return a
+	}
+	for _, a := range e.recentLogs {
+		if fsm.Key(a.task.Key) == key && a.task.Attempt == number {
+			return a
+		}
+	}
+	return nil
 }
 
 // Items returns what an attempt on this node has yielded so far. If the attempt has failed recently, only
 // the last items are left. Items returns nil if there is no such attempt.
 func (e *Executor) Items(key fsm.Key, number uint32) *taskpacks.Items {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if a := e.attempts[key]; a != nil && a.task.Attempt == number {
+	if a := e.recentAttempt(key, number); a != nil {
 		return a.items
-	}
-	for _, l := range e.recentLogs {
-		if l.key == key && l.attempt == number {
-			return l.items
-		}
 	}
 	return nil
 }
@@ -184,15 +184,8 @@ func (e *Executor) Items(key fsm.Key, number uint32) *taskpacks.Items {
 // Log returns the log of an attempt that runs on this node or finished recently, or nil if there is
 // none.
 func (e *Executor) Log(key fsm.Key, number uint32) *TaskLog {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if a := e.attempts[key]; a != nil && a.task.Attempt == number {
+	if a := e.recentAttempt(key, number); a != nil {
 		return &a.log
-	}
-	for _, l := range e.recentLogs {
-		if l.key == key && l.attempt == number {
-			return l.log
-		}
 	}
 	return nil
 }

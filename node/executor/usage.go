@@ -1,7 +1,6 @@
 package executor
 
 import (
-	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -11,16 +10,6 @@ import (
 type preparations interface {
 	// Prepared returns when this node began to prepare a release, and when the release was ready.
 	Prepared(taskType, release string) (began, ready time.Time)
-}
-
-// takeWorker returns the lowest number, from 1, that no running attempt has. Timelines have a row for each.
-func (r *room) takeWorker() int {
-	i := slices.Index(r.workers, false)
-	if i < 0 {
-		i, r.workers = len(r.workers), append(r.workers, false)
-	}
-	r.workers[i] = true
-	return i + 1
 }
 
 // worthMeasuring is the time from which an attempt outside of runs gets a usage although its code has measured
