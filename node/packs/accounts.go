@@ -44,10 +44,8 @@ func (l *Loader) asSender(ctx context.Context, r *release) context.Context {
 	if actor := fsm.ActorFrom(ctx); actor != nil {
 		call.Account = l.accountAt(actor.User, math.MaxUint64)
 	}
-	for _, listed := range l.cfg.State.Pack(r.pack).GetReleases() {
-		if listed.Release == r.id && len(listed.Users) > 0 {
-			call.Account = l.accountAt(listed.Users[0], listed.InstalledIndex)
-		}
+	if listed := l.listed(r); len(listed.GetUsers()) > 0 {
+		call.Account = l.accountAt(listed.Users[0], listed.InstalledIndex)
 	}
 	return taskpacks.WithCall(ctx, call)
 }

@@ -104,7 +104,7 @@ func (c *Catalog) Update(nodes []*fsm.Node, packs []*fsm.Pack) {
 		compiled[taskpacks.PackOf(name)] = true
 	}
 	for _, p := range packs {
-		if taskpacks.IsScript(p.Current) && !compiled[p.Name] && !isUnlisted(p, p.Current) {
+		if taskpacks.IsScript(p.Current) && !compiled[p.Name] && !findRelease(p, p.Current).GetUnlisted() {
 			addCurrent(p)
 		}
 	}
@@ -134,9 +134,14 @@ func (c *Catalog) Spec(name string) (*taskpacks.Spec, string, bool) {
 	return t.spec.For(name), t.release, ok
 }
 
-// isUnlisted reports whether a release serves only the tasks that name it.
-func isUnlisted(p *fsm.Pack, release string) bool {
-	return slices.ContainsFunc(p.GetReleases(), func(r *fsm.PackRelease) bool { return r.Release == release && r.Unlisted })
+// findRelease returns a release of a pack, or nil. p may be nil.
+func findRelease(p *fsm.Pack, id string) *fsm.PackRelease {
+	for _, r := range p.GetReleases() {
+		if r.Release == id {
+			return r
+		}
+	}
+	return nil
 }
 
 // updateReleases lists the installed releases. It keeps what it has already read, because a log entry
@@ -208,20 +213,19 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 	if c.Records != nil {
 		p = c.Records.Pack(taskpacks.PackOf(name))
 	}
-	if spec, _ := c.SpecIn(name, release); isUnlisted(p, release) || spec != nil && spec.RunsCode {
+	given := findRelease(p, release)
+	if spec, _ := c.SpecIn(name, release); given.GetUnlisted() || spec != nil && spec.RunsCode {
 		// Such a call was made for exactly this code, and another script may lack its function.
 		return ""
 	}
-	releases := p.GetReleases()
 	if user == "" {
-		i := slices.IndexFunc(releases, func(r *fsm.PackRelease) bool { return r.Release == release && len(r.Users) > 0 })
-		if i < 0 {
+		if len(given.GetUsers()) == 0 {
 			return ""
 		}
-		user = releases[i].Users[0]
+		user = given.Users[0]
 	}
 	versions := p.LatestRuns(user)
-	for _, r := range slices.Backward(releases) { // below cluster level 3, only the order of their arrival is known
+	for _, r := range slices.Backward(p.GetReleases()) { // below level 3, only the order of their arrival is known
 		if r.Release == release || r.Script && slices.Contains(r.Users, user) {
 			versions = append(versions, r.Release)
 		}
@@ -230,8 +234,8 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 		if version == release {
 			break
 		}
-		i := slices.IndexFunc(releases, func(r *fsm.PackRelease) bool { return r.Release == version })
-		if spec, _ := c.SpecIn(name, version); spec != nil && !releases[i].Removing && !releases[i].Unlisted {
+		r := findRelease(p, version)
+		if spec, _ := c.SpecIn(name, version); spec != nil && r != nil && !r.Removing && !r.Unlisted {
 			return version
 		}
 	}

@@ -122,7 +122,7 @@ func (i *Installer) List() []httpapi.PackView { return views(i.loader.cfg.State,
 func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) {
 	state := i.loader.cfg.State
 	p := state.Pack(name)
-	if !slices.ContainsFunc(p.GetReleases(), func(r *fsm.PackRelease) bool { return r.Release == release }) {
+	if findRelease(p, release) == nil {
 		return httpapi.PackView{}, false
 	}
 	return installedView(state, p, release, packsOfNodes(state, i.loader.log), i.loader.log), true
@@ -130,10 +130,8 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 
 // OpenArchive opens the archive of a release. The error is fsm.ErrNotFound if it is not installed.
 func (i *Installer) OpenArchive(ctx context.Context, name, release string) (io.ReadSeekCloser, error) {
-	for _, r := range i.loader.cfg.State.Pack(name).GetReleases() {
-		if r.Release == release {
-			return i.loader.cfg.Blobs.Open(ctx, blob.Digest(r.Digest), r.Size)
-		}
+	if r := findRelease(i.loader.cfg.State.Pack(name), release); r != nil {
+		return i.loader.cfg.Blobs.Open(ctx, blob.Digest(r.Digest), r.Size)
 	}
 	return nil, fsm.ErrNotFound
 }
@@ -352,32 +350,22 @@ func (i *Installer) Remove(ctx context.Context, name, release string, force bool
 	defer cancel()
 	out, err := i.cfg.Queue.PackRemove(ctx, &fsm.PackRemove{Name: name, Release: release, Force: force})
 	if errors.Is(err, fsm.ErrPackBusy) && out.GetCount() > 0 {
-		return &busyError{name, out.GetCount(), out.Owners}
+		return packBusy(name, out.Count, out.Owners)
 	}
 	return err
 }
 
-// busyError is fsm.ErrPackBusy with the number of tasks that need the pack.
-type busyError struct {
-	pack   string
-	tasks  uint64
-	owners []string // of the tasks; may be empty
-}
-
-// Code returns the code for programs.
-func (e *busyError) Code() string { return fsm.ErrPackBusy.Code() }
-
-func (e *busyError) Error() string {
+// packBusy returns fsm.ErrPackBusy with the number of tasks that need the pack. Their owners may be empty.
+func packBusy(pack string, count uint64, owners []string) error {
 	tasks, them := "tasks need", "them"
-	if e.tasks == 1 {
+	if count == 1 {
 		tasks, them = "task needs", "it"
 	}
-	whose := ""
-	if len(e.owners) > 0 {
-		whose = " (submitted by " + fsm.ListUsers(e.owners) + ")"
+	if len(owners) > 0 {
+		pack += " (submitted by " + fsm.ListUsers(owners) + ")"
 	}
-	return fmt.Sprintf("%d unfinished %s pack %s; wait for %[4]s or cancel %[4]s, "+
-		"or remove the pack with force (--force) to make %[4]s fail", e.tasks, tasks, e.pack+whose, them)
+	return fsm.ErrPackBusy.WithMessage(fmt.Sprintf("%d unfinished %s pack %s; wait for %[4]s or cancel %[4]s, "+
+		"or remove the pack with force (--force) to make %[4]s fail", count, tasks, pack, them))
 }
 
 // packError turns err into an httpapi.PackError, which means that the pack is wrong. It does not

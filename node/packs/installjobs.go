@@ -7,9 +7,11 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/cluster/blob"
+	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/httpapi"
 )
@@ -27,12 +29,15 @@ const (
 // errSuperseded ends an installation that would undo a later change of its pack.
 var errSuperseded = errors.New("the pack may have changed since the last request for this installation")
 
+var errTooManyJobs = rpc.NewError("busy",
+	fmt.Sprintf("This node is busy with %d downloads and installations of packs. Try again later.", maxJobs))
+
 // jobs are the downloads and installations that are under way.
 type jobs struct {
 	mu            sync.Mutex
 	installations map[packArchive]*installation
 	downloads     map[httpapi.PackSource]*download // the keys have no Archive
-	requests      uint64                           // how many have arrived
+	requests      atomic.Uint64                    // how many have arrived
 	cancels       map[*context.CancelFunc]struct{} // one for each job
 	closed        bool
 	running       sync.WaitGroup
@@ -116,10 +121,7 @@ func (i *Installer) Install(ctx context.Context, from httpapi.PackSource) (httpa
 	if i.cfg.WatchPacks != nil {
 		r.changed = i.cfg.WatchPacks()
 	}
-	i.jobs.mu.Lock()
-	i.jobs.requests++
-	r.number = i.jobs.requests
-	i.jobs.mu.Unlock()
+	r.number = i.jobs.requests.Add(1)
 
 	begin := i.afterUpload
 	if from.Archive == nil {
@@ -260,7 +262,7 @@ func (j *jobs) start(
 	case j.closed:
 		return fsm.ErrNoLeader // as for all requests to a node that stops
 	case len(j.cancels) >= maxJobs:
-		return tooManyJobs{}
+		return errTooManyJobs
 	case j.cancels == nil:
 		j.cancels, j.installations = map[*context.CancelFunc]struct{}{}, map[packArchive]*installation{}
 		j.downloads = map[httpapi.PackSource]*download{}
@@ -290,13 +292,4 @@ func (i *Installer) Close() error {
 	i.jobs.mu.Unlock()
 	i.jobs.running.Wait()
 	return nil
-}
-
-type tooManyJobs struct{}
-
-// Code returns the code for programs.
-func (tooManyJobs) Code() string { return "busy" }
-
-func (tooManyJobs) Error() string {
-	return fmt.Sprintf("This node is busy with %d downloads and installations of packs. Try again later.", maxJobs)
 }

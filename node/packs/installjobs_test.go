@@ -177,8 +177,8 @@ func TestTooManyInstalls(t *testing.T) {
 			})
 		}
 		s.jobs.mu.Unlock()
-		if err := <-s.request(t.Context()); !errors.Is(err, tooManyJobs{}) {
-			t.Errorf("got %v, want %v", err, tooManyJobs{})
+		if err := <-s.request(t.Context()); !errors.Is(err, errTooManyJobs) {
+			t.Errorf("got %v, want %v", err, errTooManyJobs)
 		}
 	})
 }

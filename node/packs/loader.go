@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
@@ -90,9 +91,9 @@ type Loader struct {
 	cfg LoaderConfig
 	log *slog.Logger
 
-	stateChanged     chan struct{} // capacity 1
-	nodePacksChanged chan struct{} // capacity 1
-	preparing        chan struct{} // holds a value for each release that is being prepared
+	stateChanged     chan struct{}       // capacity 1
+	nodePacksChanged chan struct{}       // capacity 1
+	preparing        *semaphore.Weighted // see maxPreparing
 	wg               sync.WaitGroup
 	envIndex         atomic.Uint64 // see ObserveEnv
 
@@ -106,7 +107,7 @@ func NewLoader(cfg LoaderConfig) *Loader {
 	return &Loader{
 		cfg: cfg, log: cfg.Logger.With("component", "packs"), releases: map[string]*release{},
 		stateChanged: make(chan struct{}, 1), nodePacksChanged: make(chan struct{}, 1),
-		preparing: make(chan struct{}, maxPreparing),
+		preparing: semaphore.NewWeighted(maxPreparing),
 	}
 }
 
@@ -246,13 +247,9 @@ func (l *Loader) endInstall(r *release) {
 // try.
 func (l *Loader) prepareListed(ctx context.Context, r *release) {
 	defer l.Observe()
-	select {
-	case l.preparing <- struct{}{}:
-		defer func() { <-l.preparing }()
-	case <-ctx.Done():
-	}
-	err := ctx.Err()
+	err := l.preparing.Acquire(ctx, 1)
 	if err == nil {
+		defer l.preparing.Release(1)
 		err = l.prepare(ctx, r, nil)
 	}
 	l.mu.Lock()

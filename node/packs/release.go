@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -190,10 +189,8 @@ func (l *Loader) reopen(r *release) {
 // packagesOf returns the Python packages that the state lists for a release, or nil while the
 // release is being installed.
 func (l *Loader) packagesOf(r *release) []string {
-	for _, p := range l.cfg.State.Pack(r.pack).GetReleases() {
-		if p.Release == r.id {
-			return infoOf(p, r.pack, l.log).Packages
-		}
+	if p := l.listed(r); p != nil {
+		return infoOf(p, r.pack, l.log).Packages
 	}
 	return nil
 }
@@ -284,12 +281,11 @@ func (l *Loader) remove(r *release) {
 }
 
 // isNeeded reports whether an install uses a release, or the state lists it. mu is held.
-func (l *Loader) isNeeded(r *release) bool {
-	if r.installs > 0 {
-		return true
-	}
-	releases := l.cfg.State.Pack(r.pack).GetReleases()
-	return slices.ContainsFunc(releases, func(p *fsm.PackRelease) bool { return p.Release == r.id })
+func (l *Loader) isNeeded(r *release) bool { return r.installs > 0 || l.listed(r) != nil }
+
+// listed returns the record of a release in the state, or nil.
+func (l *Loader) listed(r *release) *fsm.PackRelease {
+	return findRelease(l.cfg.State.Pack(r.pack), r.id)
 }
 
 // describe returns the description of a release for the log.
