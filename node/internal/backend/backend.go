@@ -74,9 +74,3 @@ type Executor interface {
 	ProgressOf(key fsm.Key, attempt uint32) *fsm.Progress
 	Send(context.Context, *fsm.OpenRequest) *fsm.OpenReply
 }
-
-// codedError is an error with a stable code for the API.
-type codedError struct{ code, text string }
-
-func (e *codedError) Error() string { return e.text }
-func (e *codedError) Code() string  { return e.code }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pytasks/cluster"
+	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/node/executor"
@@ -388,9 +389,9 @@ func (t *Tasks) Stack(ctx context.Context, id string) (stack []byte, task *fsm.T
 		// The attempt may have just ended, or its node may be lost. Then the task soon has another
 		// status.
 		if t.pauseReading(ctx) != nil {
-			return nil, task, &codedError{"busy", fmt.Sprintf(
+			return nil, task, rpc.NewError("busy", fmt.Sprintf(
 				"Node %s, which runs the task, does not answer. Try again later.", t.NodeName(task.NodeBoot.GetNode()),
-			)}
+			))
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster"
+	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/wire"
@@ -48,7 +49,7 @@ type Membership interface {
 	Unreachable() string
 }
 
-// NodesConfig configures NewNodes. All fields but FreeMemory, Taken, WhyTaken and Sicknesses are required.
+// NodesConfig configures NewNodes. All fields but FreeMemory are required.
 type NodesConfig struct {
 	ID, Name      string // of this node
 	State         *fsm.State
@@ -63,7 +64,7 @@ type NodesConfig struct {
 	SecretProblem func() string               // returns what is wrong with the cluster secret, or ""
 	FreeMemory    func() int64                // of the machine, in bytes; nil or 0 means unknown
 	Taken         func() fsm.Amounts          // returns what this node leaves to other people
-	WhyTaken      func() []string             // has a reason for each GPU in Taken; required with it
+	WhyTaken      func() []string             // has a reason for each GPU in Taken
 	Sicknesses    func() []scheduler.Sickness // of all nodes, if this one leads
 	Accepting     context.Context             // ends when the node stops accepting requests
 	Now           func() time.Time
@@ -76,13 +77,12 @@ type Nodes struct {
 	startedAt time.Time
 
 	asking singleflight.Group // for reports, by node id
-	mu     sync.Mutex
-	latest map[string]latestReport // by node id; guarded by mu
+	latest sync.Map           // *report by node id, for keepReport; nil if the node did not answer
 }
 
 // NewNodes returns the backend for the cluster's nodes. It does not call cfg.Cluster.
 func NewNodes(cfg NodesConfig) *Nodes {
-	return &Nodes{NodesConfig: cfg, startedAt: cfg.Now().UTC(), latest: map[string]latestReport{}}
+	return &Nodes{NodesConfig: cfg, startedAt: cfg.Now().UTC()}
 }
 
 // Handlers returns the functions that answer the Nodes of other nodes, by method.
@@ -270,8 +270,8 @@ func (a *Nodes) refuseRunning(ctx context.Context, id string) error {
 	var left string
 	switch len(voters) {
 	case 0:
-		return &codedError{"node_alive", fmt.Sprintf("node %s is the only voting node that is running, so the cluster "+
-			"cannot work without it. To delete the whole cluster, stop the node, and delete its data directory", name)}
+		return rpc.NewError("node_alive", fmt.Sprintf("node %s is the only voting node that is running, so the cluster "+
+			"cannot work without it. To delete the whole cluster, stop the node, and delete its data directory", name))
 	case 1:
 		left = "one voting node, " + voters[0] + ", with the only copy of everything"
 	case 2:
@@ -279,9 +279,9 @@ func (a *Nodes) refuseRunning(ctx context.Context, id string) error {
 	default:
 		left = fmt.Sprintf("%d voting nodes, %s", len(voters), strings.Join(voters, ", "))
 	}
-	return &codedError{"node_alive", fmt.Sprintf("node %s is running. Without it there would be %s. "+
+	return rpc.NewError("node_alive", fmt.Sprintf("node %s is running. Without it there would be %s. "+
 		"To stop it for a while, drain it or just stop it. To remove it for good, stop it first, or add --force",
-		name, left)}
+		name, left))
 }
 
 // hasLongLeases reports whether a node has attempts that may run on for long without contact.
@@ -347,18 +347,11 @@ func (a *Nodes) findNode(ctx context.Context, nameOrID string) (*fsm.NodeBoot, e
 
 // StepDown transfers leadership to another node and returns its name.
 func (a *Nodes) StepDown(ctx context.Context) (string, error) {
-	var id string
-	var err error
-	if a.Cluster.IsLeader() {
-		id, err = a.Cluster.StepDown(ctx)
-	} else {
-		var answer []byte
-		answer, err = a.Cluster.CallLeader(ctx, methodStepDown, nil)
-		id = string(answer)
-	}
+	answer, err := a.Cluster.CallLeader(ctx, methodStepDown, nil)
 	if err != nil {
 		return "", err
 	}
+	id := string(answer)
 	a.Logger.Info("leadership transferred on request", "node", id)
 	for _, m := range a.Cluster.Members() {
 		if m.ID == id {
@@ -396,26 +389,17 @@ type report struct {
 	clockOffset time.Duration // Now, minus the time of the node that asks
 }
 
-type latestReport struct {
-	*report // nil if the node did not answer
-	at      time.Time
-}
-
 // ownReport returns the report of this node.
 func (a *Nodes) ownReport() *report {
 	free := a.Disk.Free()
 	own := &report{Checks: a.Ready(), StartedAt: &a.startedAt, FreeDisk: &free, Now: a.Now()}
 	own.Load = new(a.Cluster.Load())
-	if a.Taken != nil {
-		own.Taken, own.WhyTaken = httpapi.ResourcesOf(a.Taken()), a.WhyTaken()
-	}
-	if a.Sicknesses != nil {
-		own.Sick = map[string][]wire.Sickness{}
-		for _, s := range a.Sicknesses() {
-			own.Sick[s.Node.Id] = append(own.Sick[s.Node.Id], wire.Sickness{
-				Type: s.Type, Owner: s.Owner, Failures: s.Failures, Error: wire.Cause{Type: s.ErrorType, Message: s.Message},
-			})
-		}
+	own.Taken, own.WhyTaken = httpapi.ResourcesOf(a.Taken()), a.WhyTaken()
+	own.Sick = map[string][]wire.Sickness{}
+	for _, s := range a.Sicknesses() {
+		own.Sick[s.Node.Id] = append(own.Sick[s.Node.Id], wire.Sickness{
+			Type: s.Type, Owner: s.Owner, Failures: s.Failures, Error: wire.Cause{Type: s.ErrorType, Message: s.Message},
+		})
 	}
 	if a.FreeMemory != nil {
 		if memory := a.FreeMemory(); memory > 0 {
@@ -454,21 +438,16 @@ func (a *Nodes) reports(ctx context.Context) map[string]*report {
 // reportOf returns the report of another node, or nil if it does not answer.
 func (a *Nodes) reportOf(ctx context.Context, id string) *report {
 	answer, _, _ := a.asking.Do(id, func() (any, error) {
-		a.mu.Lock()
-		known, ok := a.latest[id]
-		a.mu.Unlock()
-		if ok && time.Since(known.at) < keepReport {
-			return known.report, nil
+		if known, ok := a.latest.Load(id); ok {
+			return known, nil
 		}
 		// Other requests wait for the same answer, so it must not depend on the client of this one.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportTimeout)
 		defer cancel()
-		next := latestReport{a.ask(ctx, id), time.Now()}
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		maps.DeleteFunc(a.latest, func(_ string, l latestReport) bool { return next.at.Sub(l.at) >= keepReport })
-		a.latest[id] = next
-		return next.report, nil
+		next := a.ask(ctx, id)
+		a.latest.Store(id, next)
+		time.AfterFunc(keepReport, func() { a.latest.Delete(id) })
+		return next, nil
 	})
 	return answer.(*report)
 }

@@ -101,6 +101,7 @@ func TestReportOf(t *testing.T) {
 					t.Errorf("waited %s for %d calls, want %s and one", got, calls.Load(), tt.waiting)
 				}
 				time.Sleep(keepReport)
+				synctest.Wait() // the report expires at this very moment
 				if got := r.reportOf(t.Context(), "b"); tt.checks > 0 && got.clockOffset != 3*time.Minute-keepReport {
 					t.Errorf("got the clock offset %s after %s, want three minutes minus that time", got.clockOffset, keepReport)
 				}

@@ -74,44 +74,33 @@ type partList struct {
 func (l *partList) Read(b []byte) (n int, err error) {
 	for n < len(b) && err == nil {
 		var read int
-		read, err = l.read(b[n:])
+		switch {
+		case l.text != "":
+			read = copy(b[n:], l.text)
+			l.text = l.text[read:]
+		case l.part != nil:
+			if read, err = l.part.Read(b[n:]); errors.Is(err, io.EOF) {
+				err = l.Close()
+			}
+		case l.end:
+			err = io.EOF
+		case l.total == 0:
+			l.text, l.end = "[]", true
+		case l.next == l.total:
+			l.text, l.end = "]", true
+		default:
+			if l.text = ","; l.next == 0 {
+				l.text = "["
+			}
+			l.part, err = l.open(l.next)
+			l.next++
+		}
 		n += read
 	}
 	if n > 0 && errors.Is(err, io.EOF) {
 		err = nil
 	}
 	return n, err
-}
-
-func (l *partList) read(b []byte) (n int, err error) {
-	if l.text != "" {
-		n = copy(b, l.text)
-		l.text = l.text[n:]
-		return n, nil
-	}
-	if l.part != nil {
-		if n, err = l.part.Read(b); !errors.Is(err, io.EOF) {
-			return n, err
-		}
-		err = l.Close()
-		return n, err
-	}
-	switch {
-	case l.end:
-		return 0, io.EOF
-	case l.next == l.total:
-		l.end = true
-		if l.text = "]"; l.total == 0 {
-			l.text = "[]"
-		}
-		return 0, nil
-	}
-	if l.text = ","; l.next == 0 {
-		l.text = "["
-	}
-	l.part, err = l.open(l.next)
-	l.next++
-	return 0, err
 }
 
 // Close closes the part that is being read.
