@@ -23,6 +23,7 @@ type Cluster interface {
 	LeaderChanged() <-chan struct{} // also when IsLight changes
 	ReadIndex(context.Context) (uint64, error)
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
+	CallLeader(ctx context.Context, method string, body []byte) ([]byte, error)
 }
 
 // Executor runs the tasks of this node; see executor.Executor.

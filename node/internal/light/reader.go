@@ -97,14 +97,10 @@ type Reader struct {
 // NewReader returns a reader that sees the log up to index, and works until ctx ends.
 func NewReader(ctx context.Context, c Cluster, index uint64) *Reader {
 	return &Reader{ask: func(q Query) (r Reply, err error) {
-		leader, known := c.Leader()
-		if !known {
-			return r, fsm.ErrNoLeader
-		}
 		q.Index = index
 		body, err := json.Marshal(q)
 		if err == nil {
-			body, err = c.Call(ctx, leader, methodRead, body)
+			body, err = c.CallLeader(ctx, methodRead, body)
 		}
 		if err == nil {
 			err = json.Unmarshal(body, &r)

@@ -34,6 +34,7 @@ const (
 // Cluster is what a Store needs of the other nodes. Methods without a comment are those of cluster.Cluster.
 type Cluster interface {
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
+	CallLeader(ctx context.Context, method string, body []byte) ([]byte, error)
 	Leader() (id string, known bool)
 	IsLeader() bool
 	Term() uint64
@@ -151,13 +152,9 @@ func (s *Store) handleFetch(ctx context.Context, _ string, body []byte) ([]byte,
 }
 
 func (s *Store) callLeader(ctx context.Context, method string, body []byte) ([]byte, error) {
-	leader, known := s.cfg.Cluster.Leader()
-	if !known {
-		return nil, fsm.ErrNoLeader
-	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(maxInputBytes))
 	defer cancel()
-	return s.cfg.Cluster.Call(ctx, leader, method, body)
+	return s.cfg.Cluster.CallLeader(ctx, method, body)
 }
 
 // Inputs implements executor.Values. The node's own state may lag by 200 ms, so it asks the leader rather than wait.

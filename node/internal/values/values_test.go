@@ -63,6 +63,10 @@ func (e endpoint) Call(ctx context.Context, id, method string, body []byte) ([]b
 	return e.stores[id].Handlers()[method](ctx, e.id, body)
 }
 
+func (e endpoint) CallLeader(ctx context.Context, method string, body []byte) ([]byte, error) {
+	return e.Call(ctx, "leader", method, body)
+}
+
 func (n *network) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
