@@ -56,6 +56,14 @@ var methods = map[string]methodCheck{
 
 func (*Guard) allow(_ context.Context, c call) ([]byte, error) { return c.next(c.body) }
 
+// allowIf is allow after require.
+func (g *Guard) allowIf(ctx context.Context, c call, refusal error, condition func() (bool, error)) ([]byte, error) {
+	if err := g.require(ctx, refusal, condition); err != nil {
+		return nil, err
+	}
+	return c.next(c.body)
+}
+
 // Methods returns the names of the classified methods, whether they are refused or not.
 func Methods() []string { return slices.Sorted(maps.Keys(methods)) }
 

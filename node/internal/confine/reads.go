@@ -161,14 +161,10 @@ func (g *Guard) readBlob(ctx context.Context, c call) ([]byte, error) {
 		return nil, refusal
 	}
 	d := blob.Digest(c.body)
-	err := g.require(ctx, refusal, func() (bool, error) {
+	return g.allowIf(ctx, c, refusal, func() (bool, error) {
 		b, err := g.blobOf(c.from, nil, d)
 		return b != nil || g.isArchive(g.guest(c.from), d), err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return c.next(c.body)
 }
 
 // readFolder serves the folder of a task that the node runs. The node can ask only for blocks whose hashes it knows, and
@@ -179,14 +175,10 @@ func (g *Guard) readFolder(ctx context.Context, c call) ([]byte, error) {
 	if err != nil {
 		return nil, refusal
 	}
-	err = g.require(ctx, refusal, func() (bool, error) {
+	return g.allowIf(ctx, c, refusal, func() (bool, error) {
 		s, err := g.scopeOf(c.from, &r.Owner)
 		return err == nil && slices.ContainsFunc(s.tasks, func(t *fsm.Task) bool { return bytes.Equal(t.Folder, r.Version[:]) }), err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return c.next(c.body)
 }
 
 // readInputs serves the inputs of a task that the node runs.
@@ -194,14 +186,10 @@ func (g *Guard) readInputs(ctx context.Context, c call) ([]byte, error) {
 	if len(c.body) < len(fsm.Key{}) {
 		return nil, fsm.ErrStale
 	}
-	err := g.require(ctx, fsm.ErrStale, func() (bool, error) {
+	return g.allowIf(ctx, c, fsm.ErrStale, func() (bool, error) {
 		a, status, _ := g.state.CurrentAttempt(fsm.Key(c.body))
 		return status == fsm.Status_STARTED && g.state.Node(a.NodeBoot.GetNode()).GetId() == c.from, nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return c.next(c.body)
 }
 
 // readValue serves an intermediate value that the node's tasks take. This node fetches it first, because the one that

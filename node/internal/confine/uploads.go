@@ -229,15 +229,11 @@ func (g *Guard) checkValue(ctx context.Context, from string, inline []byte, larg
 		large != nil && (len(inline) > 0 || large.Size <= 0 || large.Size > maxValue) {
 		return invalid("report a value of this size")
 	}
-	var blobs []*fsm.Blob
-	if large != nil {
-		blobs = append(blobs, large)
-	}
 	for _, f := range files {
 		f.Name = taskpacks.CleanFileName(f.Name)
-		f.Type, blobs = taskpacks.CleanMediaType(f.Type, f.Name), append(blobs, f.Blob)
+		f.Type = taskpacks.CleanMediaType(f.Type, f.Name)
 	}
-	for _, b := range blobs {
+	for _, b := range (&fsm.Saved{ValueBlob: large, Files: files}).Blobs() {
 		if len(b.GetDigest()) != len(blob.Digest{}) {
 			return errNotSent
 		}
