@@ -84,6 +84,21 @@ func TestBytesMoveOnlyIfThatPays(t *testing.T) {
 	}
 }
 
+// TestImportMakesNoCallLong has a first call of 900 ms. The next ones wait for their file if it has spent that on imports.
+func TestImportMakesNoCallLong(t *testing.T) {
+	for imports, moves := range map[time.Duration]bool{0: true, 899 * time.Millisecond: false} {
+		runWithFakeTime(t, imports.String(), func(t *testing.T) {
+			d := newTransferDesk(t, 100<<20, 0)
+			first := finish(d.read(1)[0], 1, 900*time.Millisecond)
+			first.GetFinish().Usage = &fsm.Measured{ImportUs: imports.Microseconds()}
+			d.term.commit(asked(first))
+			if node := d.nodeOf(d.read(3)[2]); (node > 1) != moves {
+				t.Errorf("the last call is on node %d; want the file to move: %v", node, moves)
+			}
+		})
+	}
+}
+
 func TestWaitForValueEnds(t *testing.T) {
 	const takes = 100 * time.Millisecond
 	runWithFakeTime(t, "the node takes longer than usual", func(t *testing.T) {

@@ -37,6 +37,7 @@ const (
 // pace is how long tasks of a type take.
 type pace struct {
 	mean     time.Duration // 0 if it is not known; not exact above maxBrief
+	starting time.Duration // the part of mean in which workers start and import
 	ahead    int           // how many of them may wait at a node for each that runs there; 0 unless they are short
 	brief    bool          // they take less than maxBrief
 	wasShort bool          // they were short within backlogLasts, and no longer are
@@ -63,6 +64,7 @@ type average struct {
 	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
 	// change it much.
 	usual     float64
+	starting  float64   // the part of mean in which workers start and import
 	slowedAt  time.Time // when the type last stopped being short
 	outgrewAt time.Time // when it last rose above maxFarTask
 }
@@ -72,6 +74,8 @@ type runs struct {
 	count int
 	total time.Duration
 	cut   time.Duration // total, with each duration cut to bunchWork
+
+	starting time.Duration // the part of total in which workers start and import
 }
 
 func (r *runs) add(d time.Duration) {
@@ -93,6 +97,7 @@ func (t *taskDurations) recordRuns(taskType string, r runs, now time.Time) {
 	wasShort, wasFar := known && a.mean <= MaxShortTask.Seconds(), known && a.mean <= maxFarTask.Seconds()
 	a.mean += weight * (r.total.Seconds()/count - a.mean)
 	a.usual += weight * (r.cut.Seconds()/count - a.usual)
+	a.starting += weight * (r.starting.Seconds()/count - a.starting)
 	if wasShort && a.mean > MaxShortTask.Seconds() {
 		a.slowedAt = now
 	}
@@ -120,7 +125,7 @@ func (t *taskDurations) pace(taskType string, now time.Time) pace {
 	mean := max(time.Duration(min(a.mean, maxBrief.Seconds()+1)*float64(time.Second)), time.Microsecond)
 	if mean > MaxShortTask {
 		return pace{
-			mean: mean, brief: mean <= maxBrief,
+			mean: mean, starting: time.Duration(a.starting * float64(time.Second)), brief: mean <= maxBrief,
 			wasShort: now.Sub(a.slowedAt) < backlogLasts, wasFar: now.Sub(a.outgrewAt) < backlogLasts,
 		}
 	}

@@ -96,7 +96,9 @@ func (p *Placer) readFinishes(
 			ended = append(ended, endedWork{node: node, Work: work, isDoubted: isDoubted})
 			p.Touch(node)
 		}
-		ended[len(ended)-1].add(time.Duration(f.RunUs) * time.Microsecond)
+		last := &ended[len(ended)-1]
+		last.add(time.Duration(f.RunUs) * time.Microsecond)
+		last.starting += time.Duration(min(f.Usage.GetImportUs(), f.RunUs)) * time.Microsecond
 	}
 	for _, e := range ended {
 		if !e.isDoubted {

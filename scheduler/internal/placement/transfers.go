@@ -80,8 +80,11 @@ func lengthOf(workers []*Worker, queue fsm.QueueKey, p pace) time.Duration {
 	if !p.brief || queue.Group.Size > 0 || queue.Needs.MilliGPUs() > 0 || slices.ContainsFunc(workers, hasModel) {
 		return 0
 	}
-	return p.mean + taskOverhead
+	return p.length()
 }
+
+// length returns how long one more task keeps the CPUs of a worker that has started.
+func (p pace) length() time.Duration { return max(0, p.mean-p.starting) + taskOverhead }
 
 // fetchCost returns how much the values that a worker lacks add to its score. A score of 1 stands for one task on each
 // CPU, so the cost for a task with a length is the number of such tasks that a CPU could run during the transfer.
@@ -151,7 +154,7 @@ func (want *wishes) noteAssigned(w *Worker, needs fsm.Amounts, p pace) {
 	share := float64(needs.CPU) / float64(max(1, w.Capacity.CPU))
 	for _, v := range want.values {
 		v.add(w.Number)
-		v.work += time.Duration(share * float64(p.mean+taskOverhead))
+		v.work += time.Duration(share * float64(p.length()))
 		v.waitUntil = time.Time{}
 	}
 	for _, v := range want.siblings {
