@@ -370,6 +370,12 @@ type fullState interface {
 	explanations.State
 	UnusedEnvironment(sinceMs int64) (pack, release string)
 	WithInputs(t *fsm.Task) *fsm.Task
+	promiseState
+}
+
+// promiseState is a State that counts promised results. Their limits hold for it even if it is no fullState.
+type promiseState interface {
+	Run(owner, name string) (*fsm.RunState, error)
 	Promised(owner string) (p fsm.Portion, runs int)
 	IsPromised(owner, name string) bool
 	LargestPromised(owner string, n int, size func(fsm.Usage) int64) []string
@@ -379,11 +385,17 @@ func fullStateOf(s State) fullState {
 	if full, ok := s.(fullState); ok {
 		return full
 	}
-	return basicState{s}
+	if promises, ok := s.(promiseState); ok {
+		return basicState{s, promises}
+	}
+	return basicState{s, noPromises{}}
 }
 
 // basicState implements fullState for any State. It is slower, and returns nil for what it cannot know.
-type basicState struct{ State }
+type basicState struct {
+	State
+	promiseState
+}
 
 func (s basicState) AppendLineHeads(heads []fsm.LineHead, queue fsm.QueueKey) []fsm.LineHead {
 	for _, line := range s.PendingLines(queue) {
@@ -419,7 +431,10 @@ func (basicState) EqualTask(*fsm.Task) (*fsm.Task, error)  { return nil, nil }
 func (basicState) ReadiedBy([]*fsm.Task) ([]*fsm.Task, bool) { return nil, false }
 func (basicState) WithInputs(t *fsm.Task) *fsm.Task          { return t }
 
-func (basicState) Run(_, _ string) (*fsm.RunState, error)                      { return nil, fsm.ErrNotFound }
-func (basicState) Promised(string) (fsm.Portion, int)                          { return fsm.Portion{}, 0 }
-func (basicState) IsPromised(_, _ string) bool                                 { return false }
-func (basicState) LargestPromised(string, int, func(fsm.Usage) int64) []string { return nil }
+// noPromises is the promiseState of a State without runs.
+type noPromises struct{}
+
+func (noPromises) Run(_, _ string) (*fsm.RunState, error)                      { return nil, fsm.ErrNotFound }
+func (noPromises) Promised(string) (fsm.Portion, int)                          { return fsm.Portion{}, 0 }
+func (noPromises) IsPromised(_, _ string) bool                                 { return false }
+func (noPromises) LargestPromised(string, int, func(fsm.Usage) int64) []string { return nil }

@@ -39,10 +39,8 @@ type FileSizeChecker interface {
 	CheckSize(size int64) error
 }
 
-// uploadQuota is an optional part of Files. Without it, an upload is refused only when it exceeds the quota.
-type uploadQuota interface {
-	// HasPlenty reports whether size bytes leave much room in the quota of the actor in ctx, and on the disk.
-	HasPlenty(ctx context.Context, size int64) bool
+// roomMaker is an optional part of Files. Without it, an upload that exceeds the quota is refused.
+type roomMaker interface {
 	// MakeRoom returns an error if a file does not fit into the quota. With mayWait, that may be one after
 	// which clients try again.
 	MakeRoom(ctx context.Context, size int64, mayWait bool) error
@@ -70,7 +68,7 @@ func (a *API) upload(c *rest.Call) (any, error) {
 	mediaType := taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), name)
 	mediaType, mark := markFor(mediaType)
 	mayWait := false
-	if files, ok := a.Files.(uploadQuota); ok && c.Request.ContentLength >= 0 {
+	if files, ok := a.Files.(roomMaker); ok && c.Request.ContentLength >= 0 {
 		mayWait = mediaType == taskpacks.ValueType
 		if err := files.MakeRoom(c.WriteContext(), c.Request.ContentLength, mayWait); err != nil {
 			return nil, c.RefuseUpload(problem.OfChange(err, sendAgain))

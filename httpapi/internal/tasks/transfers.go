@@ -32,6 +32,12 @@ const (
 	parallelFiles = 32
 )
 
+// spareChecker is an optional part of Files. Without it, a batch is refused only when it exceeds the quota.
+type spareChecker interface {
+	// HasPlenty reports whether size bytes leave much room in the quota of the actor in ctx, and on the disk.
+	HasPlenty(ctx context.Context, size int64) bool
+}
+
 // uploadBatch is POST /files/batch. Each file is stored and counted as if it had come alone.
 func (a *API) uploadBatch(c *rest.Call) (any, error) {
 	if c.TokenProblem != nil {
@@ -44,7 +50,7 @@ func (a *API) uploadBatch(c *rest.Call) (any, error) {
 	}
 	g, ctx := errgroup.WithContext(c.WithActor(c.Request.Context()))
 	g.SetLimit(parallelFiles)
-	if files, ok := a.Files.(uploadQuota); ok && !files.HasPlenty(ctx, left) {
+	if files, ok := a.Files.(spareChecker); ok && !files.HasPlenty(ctx, left) {
 		return nil, c.RefuseUpload(problem.New(wire.CodeUploadQuota,
 			"There is little room for uploads. Send the files one by one with POST /files."))
 	}

@@ -51,8 +51,6 @@ type tightFiles struct{ *apitest.FakeFiles }
 
 func (tightFiles) HasPlenty(context.Context, int64) bool { return false }
 
-func (tightFiles) MakeRoom(context.Context, int64, bool) error { return nil }
-
 func TestBatchNeedsRoom(t *testing.T) {
 	files := tightFiles{apitest.NewFiles()}
 	s := apitest.New(func(o *httpapi.Options) { o.Files = files })
