@@ -57,9 +57,15 @@ func (s *Store) CRC(d Digest) (crc uint32, known bool) {
 }
 
 // isTrusted reports whether a file was checked recently, and has not been written since.
-func (s *Store) isTrusted(d Digest, file fs.FileInfo) bool {
+func (s *Store) isTrusted(d Digest, f *os.File) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	file, err := f.Stat()
+	return err == nil && s.looksVerified(d, file)
+}
+
+// looksVerified is isTrusted for a caller that has held mu since it read file, so that no Link came in between.
+func (s *Store) looksVerified(d Digest, file fs.FileInfo) bool {
 	v, ok := s.verified[d]
 	if !ok || time.Since(v.at) >= trustFor ||
 		!os.SameFile(v.file, file) || v.file.Size() != file.Size() || !v.file.ModTime().Equal(file.ModTime()) {
@@ -77,11 +83,13 @@ func (s *Store) isTrusted(d Digest, file fs.FileInfo) bool {
 // Link gives an open blob another name, under which everybody can read it.
 func (s *Store) Link(f *os.File, path string) error {
 	d, _ := ParseDigest(filepath.Base(f.Name()))
+	s.mu.Lock() // until the new times are noted, others would take them for a write
+	defer s.mu.Unlock()
 	before, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	isTrusted := s.isTrusted(d, before)
+	isTrusted := s.looksVerified(d, before)
 	if err := f.Chmod(before.Mode() | 0o444); err != nil { // it may be a program under another name
 		return err
 	}
@@ -89,8 +97,6 @@ func (s *Store) Link(f *os.File, path string) error {
 		return err
 	}
 	if after, err := f.Stat(); err == nil && isTrusted && after.ModTime().Equal(before.ModTime()) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
 		s.verified[d] = verified{after, s.verified[d].at}
 	}
 	return nil
@@ -108,29 +114,29 @@ func (s *Store) IsLinked(d Digest) bool {
 
 // check returns ErrDigest and removes the blob if f, its file, is damaged. It leaves f at its start.
 func (s *Store) check(d Digest, f *os.File) error {
-	info, err := f.Stat()
-	if err != nil {
-		return fmt.Errorf("read blob: %w", err)
-	}
-	if s.isTrusted(d, info) {
+	if s.isTrusted(d, f) {
 		return nil
 	}
 	hashed := false
 	// Tasks that start together share one pass. If it has failed, each caller checks its own file.
-	_, err, _ = s.hashing.Do(d.String(), func() (any, error) {
+	_, err, _ := s.hashing.Do(d.String(), func() (any, error) {
 		hashed = true
-		return nil, s.hash(d, f, info)
+		return nil, s.hash(d, f)
 	})
 	switch {
 	case hashed:
 		return err
-	case s.isTrusted(d, info):
+	case s.isTrusted(d, f):
 		return nil
 	}
-	return s.hash(d, f, info)
+	return s.hash(d, f)
 }
 
-func (s *Store) hash(d Digest, f *os.File, info fs.FileInfo) error {
+func (s *Store) hash(d Digest, f *os.File) error {
+	info, err := f.Stat()
+	if err != nil {
+		return fmt.Errorf("read blob: %w", err)
+	}
 	sum, crc := sha256.New(), crc32.NewIEEE()
 	want, hasCRC := s.CRC(d)
 	var sums io.Writer = crc

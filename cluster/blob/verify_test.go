@@ -5,11 +5,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // TestTrust: a write to a large blob shows at once. Damage that leaves no trace shows after trustFor. The links of
@@ -61,6 +64,33 @@ func TestTrust(t *testing.T) {
 				t.Errorf("%s: got %v, and the blob exists: %v; want ErrDigest", damage, err, s.Has(d))
 			}
 		})
+	}
+}
+
+// TestTasksThatStartTogetherShareTrust: each link changes the file's times, which no other task may take for a write.
+func TestTasksThatStartTogetherShareTrust(t *testing.T) {
+	s, err := Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	d, size, err := s.Put(strings.NewReader(strings.Repeat("a", minTrusted)), minTrusted)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tasks errgroup.Group
+	tasks.SetLimit(64)
+	links := t.TempDir()
+	for n := range 2000 {
+		tasks.Go(func() error {
+			f, err := s.Open(d)
+			if err != nil {
+				return err
+			}
+			return errors.Join(s.Link(f, filepath.Join(links, strconv.Itoa(n))), f.Close())
+		})
+	}
+	if err := tasks.Wait(); err != nil || s.work.Checksummed.Load() != size {
+		t.Errorf("got %v after checking the blob %d times, want once", err, s.work.Checksummed.Load()/size)
 	}
 }
 
