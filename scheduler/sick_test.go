@@ -394,6 +394,35 @@ func TestSickNodeHasThePackFirst(t *testing.T) {
 	}
 }
 
+// TestSickNodeIsNamedAfterLongPreparation: the probes before the first success elsewhere prove nothing, so their pauses
+// must not outlast a short program.
+func TestSickNodeIsNamedAfterLongPreparation(t *testing.T) {
+	for _, lead := range []time.Duration{time.Second, 2500 * time.Millisecond, 10 * time.Second, 5 * time.Minute} {
+		runWithFakeTime(t, lead.String(), func(t *testing.T) {
+			w := newWard(t, 2, 2, 2)
+			w.cfg.RefusedPacks = func(*fsm.Node) []string { return nil }
+			w.cfg.Packs = func(n *fsm.Node) []string {
+				if n.Number != 1 && n.Boot == 1 {
+					return nil
+				}
+				return []string{"p@1"}
+			}
+			w.term, w.behave = w.desk.term(), failsOn(150*time.Millisecond, 1)
+			w.apply(packPut("p", "1"))
+			w.send("ann", 120, func(n *fsm.NewTask) { n.Release = "1" })
+			w.runFor(lead)
+			for _, number := range []int{2, 3} { // the leader reads a node's packs when its record changes
+				ready := nodeUp(number, 2)
+				ready.GetNodeUp().Boot = 2
+				w.apply(ready)
+			}
+			if w.finishAll(); w.failed > 30 || !w.wasReported {
+				t.Errorf("%d tasks failed, reported: %v; want at most 30, and a report", w.failed, w.wasReported)
+			}
+		})
+	}
+}
+
 // TestNoBacklogOnFailingNode: failures at once must not make a type look short, and a failing node gets no tasks ahead.
 func TestNoBacklogOnFailingNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -36,7 +36,7 @@ func TestSickNode(t *testing.T) {
 		if err := other.GetJSON("/nodes", &view); err != nil {
 			return err
 		}
-		if got := fmt.Sprint(view); !strings.Contains(got, "exec.call.") || !strings.Contains(got, ".query") {
+		if got := fmt.Sprint(view); !strings.Contains(got, "exec.call.") || !strings.Contains(got, "sick.call.") {
 			return fmt.Errorf("got %s, want the command and the function", got)
 		}
 		return nil

@@ -60,7 +60,7 @@ type standing struct {
 	likelihood float64 // of its failures in a row; 1 if nothing speaks against the node
 
 	failures                          int // in a row, of tasks that had not failed before
-	failedProbes                      int
+	failedProbes, earlyProbes         int // all, and those while the other nodes still prepared the release
 	failedAt                          time.Time
 	slowest                           time.Duration // of these failures
 	successesAtFirst, successesAtLast int           // history.successes at the first and the last of them
@@ -201,6 +201,9 @@ func (h *history) judge(seen witnesses, failed *standing, isNews bool) {
 			expected = unknownRate
 		}
 		s.isAlone = others == 0 && !seen.prepares
+		if others == 0 && seen.prepares {
+			s.earlyProbes = s.failedProbes
+		}
 		if likelihood := math.Pow(expected, float64(s.failures)); s == failed && isNews || likelihood > s.likelihood {
 			s.likelihood = likelihood
 		}

@@ -110,6 +110,9 @@ func (a *assigner) candidates(queue fsm.QueueKey, p pace, want wishes) (workers 
 // wantsProbe reports whether an excluded node gets a task now. wouldWait says that no other node has room for it.
 func (s *standing) wantsProbe(now time.Time, successes int, wouldWait bool) bool {
 	n, longest := min(s.failedProbes, 8), maxProbeAfter
+	if successes > s.successesAtFirst { // only now can probes tell the node from the tasks, so the pauses start anew
+		n = min(s.failedProbes-s.earlyProbes, 8)
+	}
 	if s.isAlone {
 		longest = maxProbeAfterAlone
 	}
