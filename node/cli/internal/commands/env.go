@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
@@ -93,16 +94,11 @@ func (c *CLI) readValue(name string) (string, error) {
 }
 
 func (c *CLI) envListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
-		Use:   "ls",
-		Short: "List the environment variables for tasks, without their values",
-		Args:  Exactly(),
-	})
-	cmd.RunE = listRun(c, (*client.Client).Env, []string{"NAME", "PACK", "CHANGED", "BY"},
-		func(v wire.Env) []string {
-			return []string{v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy}
+	return listCommand(c, "List the environment variables for tasks, without their values", (*client.Client).Env,
+		[]string{"NAME", "PACK", "CHANGED", "BY"},
+		func(t *term.Table, v wire.Env) {
+			t.Row(v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy)
 		})
-	return cmd
 }
 
 func (c *CLI) envRemoveCommand() *cobra.Command {

@@ -183,20 +183,16 @@ the cluster, as https://www.standardwebhooks.com describes.`,
 }
 
 func (c *CLI) webhookListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
-		Use: "ls", Short: "List the webhooks, and whether they accept their events", Args: Exactly(),
-	})
-	cmd.RunE = listRun(c, (*client.Client).Webhooks,
+	return c.watchable(listCommand(c, "List the webhooks, and whether they accept their events", (*client.Client).Webhooks,
 		[]string{"NAME", "STATE", "ACCEPTED", "WAITING", "EVENTS", "URL", "LAST ERROR"},
-		func(w wire.Webhook) []string {
+		func(t *term.Table, w wire.Webhook) {
 			waiting := fmt.Sprint(w.Retrying + w.Queued)
 			if w.Dropped > 0 {
 				waiting += fmt.Sprintf(" (%d dropped)", w.Dropped)
 			}
-			return []string{w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
-				withoutPassword(w.URL), term.Printable(w.Error)}
-		})
-	return c.watchable(cmd)
+			t.Row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
+				withoutPassword(w.URL), term.Printable(w.Error))
+		}))
 }
 
 // withoutPassword returns a URL without the user and the password in it.

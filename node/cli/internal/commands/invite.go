@@ -88,16 +88,13 @@ func usesOf(i *wire.Invitation) string {
 }
 
 func (c *CLI) inviteListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the invitations", Args: Exactly()})
-	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "FLEET", "USERS", "PACKS", "STATUS"}
-	cmd.RunE = listRun(c, (*client.Client).Invitations, heading, func(i wire.Invitation) []string {
-		kind := map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
-		return []string{
-			i.ID, kind, usesOf(&i), localTime(i.ExpiresAt), i.CreatedBy, i.Pool,
-			strings.Join(i.Users, ","), strings.Join(i.Packs, ","), i.Status,
-		}
-	})
-	return cmd
+	return listCommand(c, "List the invitations", (*client.Client).Invitations,
+		[]string{"ID", "KIND", "USES", "EXPIRES", "BY", "FLEET", "USERS", "PACKS", "STATUS"},
+		func(t *term.Table, i wire.Invitation) {
+			kind := map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
+			t.Row(i.ID, kind, usesOf(&i), localTime(i.ExpiresAt), i.CreatedBy, i.Pool,
+				strings.Join(i.Users, ","), strings.Join(i.Packs, ","), i.Status)
+		})
 }
 
 func (c *CLI) inviteRemoveCommand() *cobra.Command {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks/forms"
 )
@@ -98,18 +99,12 @@ func (c *CLI) changeLimit(ctx context.Context, api *client.Client, taskType stri
 }
 
 func (c *CLI) limitListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
-		Use:   "ls",
-		Short: "List the limits of task types",
-		Args:  Exactly(),
-	})
-	cmd.RunE = listRun(c, (*client.Client).Limits,
+	return listCommand(c, "List the limits of task types", (*client.Client).Limits,
 		[]string{"TYPE", "LIMIT", "RUNNING", "PENDING", "CHANGED", "BY"},
-		func(l wire.TypeLimit) []string {
-			return []string{l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
-				l.ChangedAt.Local().Format(time.DateTime), l.ChangedBy}
+		func(t *term.Table, l wire.TypeLimit) {
+			t.Row(l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
+				l.ChangedAt.Local().Format(time.DateTime), l.ChangedBy)
 		})
-	return cmd
 }
 
 // limitText describes the limit of a task type: "5 at once, 100/m, paused".

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -172,9 +174,12 @@ func showRun[T any](
 // listMethod is a method of the client that returns a list, also as JSON.
 type listMethod[T any] func(*client.Client, context.Context) ([]T, json.RawMessage, error)
 
-// listRun returns the RunE of a command that prints a list: as JSON, or as a table with a row for each item.
-func listRun[T any](c *CLI, list listMethod[T], heading []string, row func(T) []string) runFunc {
-	return c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+// listCommand returns an ls command, which prints a list: as JSON, or as a table. addRow adds the row of an item.
+func listCommand[T any](
+	c *CLI, short string, list listMethod[T], heading []string, addRow func(*term.Table, T),
+) *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: short, Args: Exactly()})
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		items, raw, err := list(api, ctx)
 		if err != nil {
 			return err
@@ -184,10 +189,11 @@ func listRun[T any](c *CLI, list listMethod[T], heading []string, row func(T) []
 		}
 		table := c.table(heading...)
 		for _, item := range items {
-			table.Row(row(item)...)
+			addRow(table, item)
 		}
 		return table.Flush()
 	})
+	return cmd
 }
 
 // details returns a table with a name and a value in each row. It leaves out rows without a value, and

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
@@ -62,10 +63,9 @@ func (c *CLI) packInitCommand() *cobra.Command {
 }
 
 func (c *CLI) packListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the packs", Args: Exactly()})
-	cmd.RunE = listRun(c, (*client.Client).Packs,
+	return c.watchable(listCommand(c, "List the packs", (*client.Client).Packs,
 		[]string{"NAME", "RELEASE", "KIND", "TASKS", "READY", "DESCRIPTION"},
-		func(p wire.Pack) []string {
+		func(t *term.Table, p wire.Pack) {
 			ready := 0
 			for _, n := range p.Nodes {
 				if n.Status == wire.PackReady {
@@ -80,9 +80,8 @@ func (c *CLI) packListCommand() *cobra.Command {
 					nodes = "when needed"
 				}
 			}
-			return []string{p.Name, release, kind, fmt.Sprint(len(p.Tasks)), nodes, p.Description}
-		})
-	return c.watchable(cmd)
+			t.Row(p.Name, release, kind, fmt.Sprint(len(p.Tasks)), nodes, p.Description)
+		}))
 }
 
 func (c *CLI) packShowCommand() *cobra.Command {

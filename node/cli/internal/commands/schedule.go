@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
@@ -159,17 +160,9 @@ func nextRun(s *wire.Schedule) string {
 }
 
 func (c *CLI) scheduleListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List schedules", Args: Exactly()})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		schedules, raw, err := api.Schedules(ctx)
-		if err != nil {
-			return err
-		}
-		if c.JSON {
-			return c.PrintJSON(raw)
-		}
-		table := c.table("NAME", "WHEN", "NEXT", "LAST", "RESULT", "TYPE")
-		for _, s := range schedules {
+	return c.watchable(listCommand(c, "List schedules", (*client.Client).Schedules,
+		[]string{"NAME", "WHEN", "NEXT", "LAST", "RESULT", "TYPE"},
+		func(t *term.Table, s wire.Schedule) {
 			next, last, result := nextRun(&s), "", ""
 			if s.Paused {
 				next = "paused"
@@ -178,12 +171,9 @@ func (c *CLI) scheduleListCommand() *cobra.Command {
 				run := &s.LastRuns[0]
 				last, result = run.At.Format(time.DateTime), resultOfRun(run)
 			}
-			table.Row(s.Name, whenOf(&s), next, last, result, typeOf(&s))
-			table.Mark(4, statusStyle(result))
-		}
-		return table.Flush()
-	})
-	return c.watchable(cmd)
+			t.Row(s.Name, whenOf(&s), next, last, result, typeOf(&s))
+			t.Mark(4, statusStyle(result))
+		}))
 }
 
 // whenOf returns what the user wrote for WHEN.

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
 	"pytasks/taskpacks/textfile"
@@ -78,9 +79,8 @@ func (c *CLI) keysCommand() *cobra.Command {
 }
 
 func (c *CLI) keysListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the keys", Args: Exactly()})
-	cmd.RunE = listRun(c, (*client.Client).Keys, []string{"ID", "ALGORITHM", "CREATED", "USE"},
-		func(k wire.Key) []string {
+	return listCommand(c, "List the keys", (*client.Client).Keys, []string{"ID", "ALGORITHM", "CREATED", "USE"},
+		func(t *term.Table, k wire.Key) {
 			created, use := "", "verifies tokens"
 			if k.CreatedAt != nil {
 				created = k.CreatedAt.Local().Format(time.DateTime)
@@ -91,9 +91,8 @@ func (c *CLI) keysListCommand() *cobra.Command {
 			case k.VerifyUntil != nil:
 				use += " until " + k.VerifyUntil.Local().Format(time.DateTime)
 			}
-			return []string{k.ID, k.Algorithm, created, use}
+			t.Row(k.ID, k.Algorithm, created, use)
 		})
-	return cmd
 }
 
 func (c *CLI) keysRotateCommand() *cobra.Command {
@@ -247,18 +246,15 @@ A key with any right to tasks can cancel those of its user, unless it is --read-
 }
 
 func (c *CLI) apiKeyListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the API keys, with their last use", Args: Exactly()})
-	heading := []string{"NAME", "USER", "SCOPES", "TASKS", "EXPIRES", "LAST USED"}
-	cmd.RunE = listRun(c, (*client.Client).APIKeys, heading, func(k wire.APIKey) []string {
-		if k.ReadOnly {
-			k.Scopes = append(k.Scopes, "read-only")
-		}
-		return []string{
-			k.Name, k.User, strings.Join(k.Scopes, ","), strings.Join(k.AllowedTasks, ","),
-			cmp.Or(localTime(k.ExpiresAt), "never"), cmp.Or(localTime(k.LastUsedAt), "never"),
-		}
-	})
-	return cmd
+	return listCommand(c, "List the API keys, with their last use", (*client.Client).APIKeys,
+		[]string{"NAME", "USER", "SCOPES", "TASKS", "EXPIRES", "LAST USED"},
+		func(t *term.Table, k wire.APIKey) {
+			if k.ReadOnly {
+				k.Scopes = append(k.Scopes, "read-only")
+			}
+			t.Row(k.Name, k.User, strings.Join(k.Scopes, ","), strings.Join(k.AllowedTasks, ","),
+				cmp.Or(localTime(k.ExpiresAt), "never"), cmp.Or(localTime(k.LastUsedAt), "never"))
+		})
 }
 
 func (c *CLI) apiKeyRemoveCommand() *cobra.Command {

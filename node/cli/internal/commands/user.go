@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -74,14 +75,10 @@ func notNil(items []string) *[]string {
 }
 
 func (c *CLI) userListCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the users", Args: Exactly()})
-	cmd.RunE = listRun(c, (*client.Client).Users, []string{"NAME", "SCOPES", "PROTECTED TASKS", "CREATED"},
-		func(u client.User) []string {
-			return []string{
-				u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt),
-			}
+	return listCommand(c, "List the users", (*client.Client).Users, []string{"NAME", "SCOPES", "PROTECTED TASKS", "CREATED"},
+		func(t *term.Table, u client.User) {
+			t.Row(u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt))
 		})
-	return cmd
 }
 
 func (c *CLI) userPasswdCommand() *cobra.Command {
