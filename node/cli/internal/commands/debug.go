@@ -58,23 +58,19 @@ secrets, tokens, users, arguments, results or logs.`,
 	})
 	cmd.Flags().BoolVar(&profiles, "pprof", false,
 		"add goroutine and heap profiles; only for nodes on this machine that were started with --pprof")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		name := "pytasks-debug-" + time.Now().UTC().Format("20060102-150405")
 		file := name + ".tar.gz"
 		if len(args) > 0 {
 			file = args[0]
 			name = strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(filepath.Base(file), ".gz"), ".tar"), ".tgz")
 		}
-		api, err := c.client()
-		if err != nil {
-			return err
-		}
 		b := &bundle{dir: name, parts: bundleParts(profiles)}
-		if err := b.collect(cmd.Context(), c, api); err != nil {
+		if err := b.collect(ctx, c, api); err != nil {
 			return err
 		}
 		return c.writeBundle(file, b)
-	}
+	})
 	return cmd
 }
 

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"pytasks/node/client"
 	"pytasks/taskpacks/ids"
 )
@@ -36,6 +38,12 @@ func (c *CLI) WithID(find func(context.Context, *client.Client, string) (string,
 		}
 		return run(ctx, api, id)
 	})
+}
+
+// withTask completes a command whose argument is the id of a task.
+func (c *CLI) withTask(cmd *cobra.Command, run idFunc) *cobra.Command {
+	cmd.Args, cmd.RunE = Exactly("ID"), c.WithID(FindTask, run)
+	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 // FindTask returns text if a task has this id. Otherwise it returns the generated id that begins with text, such as

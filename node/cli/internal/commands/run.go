@@ -37,14 +37,9 @@ import (
 	"pytasks/taskpacks/typo"
 )
 
-// runOptions are the flags of `call`.
-type runOptions struct {
-	taskOptions
-	wait, logs bool
-}
-
 func (c *CLI) runCommand() *cobra.Command {
-	var o runOptions
+	var o taskOptions
+	var wait, logs bool
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "call TYPE|SCRIPT.py[::TASK] [NAME=VALUE... | @FILE | -]",
 		Short: "Call one task", Aliases: []string{"run"},
@@ -75,12 +70,12 @@ and null. You can also write:
 		},
 	})
 	flags := cmd.Flags()
-	flags.BoolVar(&o.wait, "wait", false, "wait for the result and print it")
-	flags.BoolVar(&o.logs, "logs", false, "with --wait, show what the task prints, on stderr")
+	flags.BoolVar(&wait, "wait", false, "wait for the result and print it")
+	flags.BoolVar(&logs, "logs", false, "with --wait, show what the task prints, on stderr")
 	o.flags(cmd, wire.InBody)
 	c.environmentFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if o.logs && !o.wait {
+		if logs && !wait {
 			return Usagef("--logs needs --wait; to see the log of a task later, run `pytasks task logs -f ID`")
 		}
 		task, err := o.submission(args[0])
@@ -116,7 +111,13 @@ and null. You can also write:
 		if err := c.readArgs(cmd.Context(), api, task, schema, args[1:]); err != nil {
 			return err
 		}
-		return c.run(cmd.Context(), api, task, &o)
+		sending, bar := c.uploadBar(cmd.Context())
+		t, err := api.Submit(sending, task, rand.Text())
+		bar.Close()
+		if err != nil {
+			return err
+		}
+		return c.finishRun(cmd.Context(), api, t, wait, logs)
 	}
 	return c.CompleteFirst(cmd, completeTypes)
 }
@@ -190,17 +191,6 @@ func (c *CLI) schemaOf(ctx context.Context, api *client.Client, taskType, releas
 	hint := typo.Hint(taskType, names)
 	return nil, Usagef("there is no task type %q%s", taskType,
 		cmp.Or(hint, "; run `pytasks pack ls` and `pytasks pack show NAME` to find task types"))
-}
-
-// run queues a task and prints its id, or its result.
-func (c *CLI) run(ctx context.Context, api *client.Client, task *client.Submission, o *runOptions) error {
-	sending, bar := c.uploadBar(ctx)
-	t, err := api.Submit(sending, task, rand.Text())
-	bar.Close()
-	if err != nil {
-		return err
-	}
-	return c.finishRun(ctx, api, t, o.wait, o.logs)
 }
 
 // finishRun prints the id of a new task. With wait, it waits for the task and prints its result instead.

@@ -41,10 +41,9 @@ func (c *CLI) taskGetCommand() *cobra.Command {
 its first characters are enough.`,
 		Example: `  pytasks task get 01a282cb
   pytasks task get 01a282cb --wait --json`,
-		Args: Exactly("ID"),
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until it is finished")
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		c.readExact(api)
 		read := func() (*client.Task, error) { return api.Task(ctx, id, 0) }
 		if wait {
@@ -59,7 +58,6 @@ its first characters are enough.`,
 		}
 		return c.showTask(t, api.TaskPage(id))
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 func (c *CLI) taskListCommand() *cobra.Command {
@@ -379,9 +377,8 @@ func (c *CLI) taskExplainCommand() *cobra.Command {
 		Long: `Say why a task has not started yet, what to do about it, and why each node does not
 run it. The first characters of the id are enough, if no other id has them.`,
 		Example: `  pytasks task explain 01a282cb`,
-		Args:    Exactly("ID"),
 	})
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		e, err := api.Explain(ctx, id)
 		if err != nil {
 			return err
@@ -407,7 +404,6 @@ run it. The first characters of the id are enough, if no other id has them.`,
 		}
 		return table.Flush()
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 func (c *CLI) taskFailuresCommand() *cobra.Command {
@@ -461,10 +457,9 @@ func (c *CLI) taskLogsCommand() *cobra.Command {
 		Use:     "logs ID",
 		Short:   "Print the output of a task",
 		Example: `  pytasks task logs -f 01a282cb`,
-		Args:    Exactly("ID"),
 	})
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue until the task is finished")
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		log := &byteCounter{w: c.Out}
 		defer c.resetColours()
 		if err := api.Log(ctx, id, follow, log); err != nil || log.n > 0 {
@@ -482,7 +477,6 @@ func (c *CLI) taskLogsCommand() *cobra.Command {
 		}
 		return nil // the log was read; the task was only needed for the explanation
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 // byteCounter counts the bytes that it passes on to w.
@@ -504,14 +498,12 @@ func (c *CLI) taskStackCommand() *cobra.Command {
 		Long: `Show which line of its code a running task is executing, and which functions called it. The task
 keeps running. This works for Python tasks.`,
 		Example: `  pytasks task stack 01a282cb`,
-		Args:    Exactly("ID"),
 	})
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		stack, err := api.Stack(ctx, id)
 		fmt.Fprint(c.Out, term.PrintableLines(stack))
 		return err
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 func (c *CLI) taskFilesCommand() *cobra.Command {
@@ -521,10 +513,9 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 		Short: "List the files of a task, or save those that it returned",
 		Example: `  pytasks task files 01a282cb
   pytasks task files 01a282cb --save plots`,
-		Args: Exactly("ID"),
 	})
 	cmd.Flags().StringVar(&dir, "save", "", "write the files of the result to this folder")
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		files, raw, err := api.Files(ctx, id)
 		if err != nil {
 			return err
@@ -560,5 +551,4 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 		}
 		return nil
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }

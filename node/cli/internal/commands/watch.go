@@ -135,10 +135,9 @@ func (c *CLI) taskWatchCommand() *cobra.Command {
 The exit code is 0 if the task succeeds, and 1 if not.`,
 		Example: `  pytasks task watch 01a282cb
   pytasks task watch 01a282cb --logs`,
-		Args: Exactly("ID"),
 	})
 	cmd.Flags().BoolVar(&logs, "logs", false, "print what the task prints; its states go to stderr")
-	cmd.RunE = c.WithID(FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		b := c.progressBar("waiting for the task")
 		defer b.Close()
 		b.PrintIfSlow("See " + api.TaskPage(id))
@@ -173,7 +172,6 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		}
 		return failureOf(api, t)
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 // stateLine describes the state of a task: STARTED, attempt 1 on n2, 40% halfway.
