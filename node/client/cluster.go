@@ -1,8 +1,6 @@
 package client
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -246,10 +244,8 @@ func (c *Client) Top(ctx context.Context, clientFor func(url string) (*Client, e
 // sumMetric adds up the samples of a metric in the Prometheus text format. If label is not empty,
 // it counts only samples with this label.
 func sumMetric(text []byte, name, label string) (sum float64) {
-	lines := bufio.NewScanner(bytes.NewReader(text))
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		rest, ok := strings.CutPrefix(lines.Text(), name)
+	for line := range strings.Lines(string(text)) {
+		rest, ok := strings.CutPrefix(strings.TrimRight(line, "\r\n"), name)
 		if !ok || rest == "" || rest[0] != '{' && rest[0] != ' ' || !strings.Contains(rest, label) {
 			continue
 		}

@@ -10,8 +10,8 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"pytasks/httpapi/wire"
@@ -135,7 +135,8 @@ func (c *Client) Follow(ctx context.Context, id string, changed func(*Task) erro
 		if t.Progress != nil {
 			p = *t.Progress
 		}
-		state := fmt.Sprintf("%s %s %d %s %.2f %s", t.Status, withoutDigits(t.Pending), t.Attempt, t.Node, p.Fraction, p.Text)
+		reason := digits.ReplaceAllString(t.Pending, "")
+		state := fmt.Sprintf("%s %s %d %s %.2f %s", t.Status, reason, t.Attempt, t.Node, p.Fraction, p.Text)
 		if p.Data != nil {
 			state += string(*p.Data)
 		}
@@ -153,16 +154,9 @@ func (c *Client) Follow(ctx context.Context, id string, changed func(*Task) erro
 	}
 }
 
-// withoutDigits removes the digits from a text. The reason why a task waits often contains the number of
-// tasks ahead of it, and Follow must not report each change of that number.
-func withoutDigits(text string) string {
-	return strings.Map(func(r rune) rune {
-		if '0' <= r && r <= '9' {
-			return -1
-		}
-		return r
-	}, text)
-}
+// digits are left out of the reason why a task waits. That often contains the number of tasks ahead of it, and
+// Follow must not report each change of that number.
+var digits = regexp.MustCompile(`[0-9]+`)
 
 // Stack returns the current stack trace of a running task as text.
 func (c *Client) Stack(ctx context.Context, id string) (string, error) {

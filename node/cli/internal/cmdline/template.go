@@ -78,14 +78,11 @@ func Parse(words []string, o Options) (*Template, error) {
 	}
 	o.Names = nil
 	if o.Quote {
-		quoted := make([]string, len(words))
 		for i, w := range words {
 			if m := findPlaceholders(w, o.Replace); o.Sources == 0 || len(m) != 1 || m[0][1]-m[0][0] != len(w) {
-				w = "'" + strings.ReplaceAll(w, "'", `'"'"'`) + "'"
+				words[i] = quoteAlways(w)
 			}
-			quoted[i] = w
 		}
-		words = quoted
 	}
 	text := strings.Join(words, " ")
 	if o.Sources == 0 {

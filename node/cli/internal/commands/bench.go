@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -125,15 +126,12 @@ func (c *CLI) bench(ctx context.Context, o bench.Options) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // leave the CPUs to the nodes
 	load := bench.NewLoad(o)
 	defer load.Close()
-	done := make(chan struct{})
+	var progress sync.WaitGroup
 	progressCtx, stop := context.WithCancel(ctx)
-	go func() {
-		defer close(done)
-		c.showBenchProgress(progressCtx, load)
-	}()
+	progress.Go(func() { c.showBenchProgress(progressCtx, load) })
 	report, err := load.Run(ctx)
 	stop()
-	<-done
+	progress.Wait()
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"time"
@@ -202,15 +203,11 @@ func hostOf(base string) string {
 	return u.Host
 }
 
+var unsafeInName = regexp.MustCompile(`[^a-zA-Z0-9_.-]`)
+
 // archiveName turns the name of a node into a folder name that is valid on all systems.
 func archiveName(name string) string {
-	return strings.Map(func(r rune) rune {
-		switch {
-		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', strings.ContainsRune("-_.", r):
-			return r
-		}
-		return '-'
-	}, strings.TrimLeft(name, "."))
+	return unsafeInName.ReplaceAllString(strings.TrimLeft(name, "."), "-")
 }
 
 // withLogin returns the address from --addr that base stands for, which may have a password for a proxy.

@@ -74,10 +74,7 @@ func (c *CLI) watch(ctx context.Context, title string, show func() error) error 
 
 // interval returns how often live output is updated.
 func (c *CLI) interval() time.Duration {
-	if c.refresh > 0 {
-		return c.refresh
-	}
-	return watchInterval
+	return cmp.Or(c.refresh, watchInterval)
 }
 
 // noResult reports whether a command failed before it had anything to show. Other errors are part of

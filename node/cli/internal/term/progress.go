@@ -1,6 +1,7 @@
 package term
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -28,7 +29,7 @@ type Bar struct {
 	screen *os.File
 	delay  time.Duration
 	start  time.Time
-	done   chan struct{}
+	stop   context.CancelFunc // ends the drawer
 	drawer sync.WaitGroup
 
 	mu       sync.Mutex // guards the fields below
@@ -45,21 +46,20 @@ type Bar struct {
 
 // StartBar shows a bar on a terminal once the delay has passed. The caller must close it.
 func StartBar(screen *os.File, what string, delay time.Duration) *Bar {
-	b := &Bar{
-		screen: screen, delay: delay, start: time.Now(), done: make(chan struct{}), fraction: Unknown, what: what,
-	}
-	b.drawer.Go(b.run)
+	ctx, stop := context.WithCancel(context.Background())
+	b := &Bar{screen: screen, delay: delay, start: time.Now(), stop: stop, fraction: Unknown, what: what}
+	b.drawer.Go(func() { b.run(ctx) })
 	return b
 }
 
-func (b *Bar) run() {
+func (b *Bar) run(ctx context.Context) {
 	tick := time.NewTicker(barTick)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
 			b.Draw()
-		case <-b.done:
+		case <-ctx.Done():
 			return
 		}
 	}
@@ -123,13 +123,7 @@ func (b *Bar) Close() {
 	if b == nil {
 		return
 	}
-	b.mu.Lock()
-	select {
-	case <-b.done:
-	default:
-		close(b.done)
-	}
-	b.mu.Unlock()
+	b.stop()
 	b.drawer.Wait()
 	b.mu.Lock()
 	defer b.mu.Unlock()
