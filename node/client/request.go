@@ -64,17 +64,6 @@ func (r request) repeatable() bool {
 // wantsTags reports whether the response to a request should have tags.
 func (c *Client) wantsTags(r request) bool { return c.Exact && r.method == http.MethodGet && !r.lines }
 
-// pulseWriter starts a timer again with each write.
-type pulseWriter struct {
-	timer *time.Timer
-	limit time.Duration
-}
-
-func (w pulseWriter) Write(p []byte) (int, error) {
-	w.timer.Reset(w.limit)
-	return len(p), nil
-}
-
 // do sends a request and returns the body of the response.
 func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 	if r.json != nil {
@@ -105,7 +94,10 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		defer resp.Body.Close()
 		answer := io.Reader(resp.Body)
 		if r.lines && isLines(resp) {
-			answer = io.TeeReader(answer, pulseWriter{timer, limit})
+			answer = readerFunc(func(p []byte) (int, error) {
+				defer timer.Reset(limit) // the limit starts again with each part
+				return resp.Body.Read(p)
+			})
 		}
 		if body, err = io.ReadAll(answer); err != nil {
 			return sendError(ctx, err)
