@@ -11,6 +11,7 @@ from celery import Task, schedules, signals
 
 from .._adapter import digest, shorten
 from . import _client, _internals, _options
+from ._messages import arguments_for
 from ._options import for_message
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
@@ -99,8 +100,6 @@ def options_of(entry: Any) -> Dict[str, Any]:
 
 def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict[str, Any]]:
     """Returns the schedules that submit a task, by the digests of the names of their entries."""
-    from ._messages import arguments_for
-
     table = table_of(app)
     if task.name != SENDER and all(
         isinstance(one, dict) and one.get("task") != task.name for one in table.values()
@@ -243,13 +242,11 @@ def has_own_scheduler(app: Any) -> bool:
 def leave_entries_to_cluster(scheduler: Any) -> None:
     """Makes a scheduler of `celery beat` skip the entries that the installed pack runs. It asks each time that one is
     due, so beat needs no restart after an install."""
-    from ._client import types_for
-
     apply_async, apply_entry = scheduler.apply_async, scheduler.apply_entry
     skipped = scheduler.app.AsyncResult("skipped")
 
     def is_skipped(entry: Any) -> bool:
-        types = types_for(scheduler.app, fresh=True)
+        types = _client.types_for(scheduler.app, fresh=True)
         if any(digest(str(entry.name)) in types[name][1].get("beat", ()) for name in (entry.task, SENDER)
                if name in types):
             log.info("Scheduler: Not sending %s, because it is a schedule of the cluster", entry.name)

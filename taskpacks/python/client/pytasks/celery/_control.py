@@ -13,7 +13,7 @@ from celery.utils.time import rate
 
 from .._adapter import queue_tag
 from . import _client
-from ._messages import KEY
+from ._messages import KEY, arguments_for, call_of, cluster_id, id_beside
 from ._options import EARLIEST, read_time
 
 STOP_SIGNALS = ("TERM", "KILL", "INT", "QUIT", "15", "9", "2", "3")
@@ -114,8 +114,6 @@ def answer(
 
 def revoke(app: Any, task_ids: Any, terminate: Any, signal: Any) -> str:
     """Revokes tasks. Without terminate, one that is running continues, but is not retried."""
-    from ._messages import cluster_id, id_beside
-
     name = str(getattr(signal, "name", signal or "TERM")).upper().replace("SIG", "")
     if terminate and name not in STOP_SIGNALS:
         raise ValueError("signal=%r: the cluster stops a task in one way, by raising TaskStopped in it and then "
@@ -146,8 +144,6 @@ def cancel(app: Any, id: str, terminate: Any) -> bool:
 def reserve(app: Any, id: str) -> None:
     """Takes an id that nobody has submitted yet, such as that of a later step of a chain, with a task that has already
     expired. The transport drops a message whose id belongs to such a task."""
-    from ._messages import arguments_for
-
     name = "celery.accumulate"  # every application has it
     task = {
         "type": _client.broker_of(app).find(name, app).name, "id": id, "args": arguments_for(app, name, (), {}, {}),
@@ -247,8 +243,6 @@ def listed(app: Any, filters: Mapping[str, Any], only_newest: bool = False) -> I
 def requests(app: Any, found: Iterator[Record], safe: Any = False) -> Dict[str, List[Tuple[Record, Record]]]:
     """Returns each record with what a worker says about its request. Tasks that wait have no node yet, so they appear
     under the first worker."""
-    from ._messages import call_of
-
     replies: Dict[str, List[Tuple[Record, Record]]] = {name: [] for name in worker_names(app)}
     first = next(iter(replies))
     names = names_of(app)
@@ -294,8 +288,6 @@ def scheduled(app: Any, given: Mapping[str, Any]) -> Replies:
 
 
 def query_task(app: Any, given: Mapping[str, Any]) -> Replies:
-    from ._messages import cluster_id
-
     def unfinished() -> Iterator[Record]:
         for id in given.get("ids") or ():
             record = _client.broker_of(app).record(cluster_id(id), with_args=True)

@@ -31,6 +31,7 @@ from kombu.utils import json as kombu_json
 from .. import _adapter
 from .._adapter import Call, bind
 from .._base.signature import signature
+from ._options import route
 
 VALID_ID = re.compile(r"(?!\.+$)[A-Za-z0-9._:-]{1,128}")
 NAMESPACE = uuid.UUID("0f6c1d1e-52b4-4f0b-9d43-6a8e3c7b21d5")
@@ -226,24 +227,17 @@ def arguments_for(
         ignore_result=options.get("ignore_result", task.ignore_result), **limits, **links,
     )
     content_type, encoding, data = serialization.dumps(body, options.get("serializer") or task.serializer)
-    queue, priority = route(app, task, options)
+    routed = route(app, task, options)
     message = Message(
-        data, content_type, encoding, {**headers, **(options.get("headers") or {})}, {"priority": priority},
-        {"exchange": "", "routing_key": queue},
+        data, content_type, encoding, {**headers, **(options.get("headers") or {})},
+        {"priority": routed["priority"] or 0}, {"exchange": "", "routing_key": routed["queue"]},
     )
     return to_arguments(message, describe_call(task))
 
 
-def route(app: Any, task: Any, options: Mapping[str, Any]) -> Tuple[str, Any]:
-    from ._options import route
-
-    routed = route(app, task, options)
-    return routed["queue"], routed.get("priority") or 0
-
-
 def envelope_of_plain_call(app: Any, task: Any, call: Call, arguments: Mapping[str, Any]) -> Dict[str, Any]:
     """Returns the envelope for a call from the command line, the API or a workflow."""
-    queue, priority = route(app, task, {})
+    routed = route(app, task, {})
     envelope: Dict[str, Any] = {"plain": True}
     parameters = signature(task.run).parameters.values() if call["positional"] else ()
     names = [p.name for p in parameters if p.kind == p.POSITIONAL_ONLY and p.name in arguments]
@@ -251,8 +245,8 @@ def envelope_of_plain_call(app: Any, task: Any, call: Call, arguments: Mapping[s
         names, envelope["rest"] = call["positional"], call["rest"]
     envelope["positional"] = names
     envelope["options"] = {
-        "headers": {"ignore_result": bool(task.ignore_result)}, "properties": {"priority": priority},
-        "delivery": {"routing_key": queue},
+        "headers": {"ignore_result": bool(task.ignore_result)}, "properties": {"priority": routed["priority"] or 0},
+        "delivery": {"routing_key": routed["queue"]},
     }
     return envelope
 

@@ -49,7 +49,8 @@ class Attempt:
                 return self.run_async(args)
             text = self.accept(task.call(*args, **result.kwargs))
         except BaseException as err:
-            self.fail(err, format_exc())
+            self.report(err, format_exc())
+            self.leave(err)
         self.finish(TaskResultStatus.SUCCESSFUL)
         return text
 
@@ -67,10 +68,6 @@ class Attempt:
         text = json.dumps(encode(value), separators=(",", ":"))
         update(self.result, _return_value=value)
         return text
-
-    def fail(self, err: BaseException, traceback: str) -> NoReturn:
-        self.report(err, traceback)
-        self.leave(err)
 
     def report(self, err: BaseException, traceback: str) -> None:
         """Call it while err is being handled, because Django's receiver logs sys.exc_info()."""
