@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import re
@@ -14,9 +13,11 @@ from typing import Any, NoReturn
 from urllib.parse import parse_qsl, unquote
 
 from .._calls.future import FINAL, TaskFuture
+from .._transport.checks import sha256_of
 from .._transport.nodes import Nodes
 from .._values.failures import ClusterError
 from .._values.files import place_in
+from .._values.plain import decode_with_files
 
 
 class RecordedCall:
@@ -88,26 +89,20 @@ class Files:
 
     def upload(self, file: Any) -> dict[str, Any]:
         path = file.save(os.path.join(self.new_folder(), "content"))
-        digest = hashlib.sha256()
         with open(path, "rb") as content:
-            for part in iter(lambda: content.read(1 << 20), b""):
-                digest.update(part)
-        file.sha256, file.size = digest.hexdigest(), os.path.getsize(path)
+            file.sha256, file.size = sha256_of(iter(lambda: content.read(1 << 20), b"")), os.path.getsize(path)
         self.paths[file.sha256] = path
         return dict(file._as_json())
 
+    def decode(self, text: str) -> Any:
+        """Returns the value of some JSON, with a new copy of each file in it."""
+        value, files = decode_with_files(text, self.has)
+        for file in files:
+            file._path = shutil.copyfile(self.paths[file.sha256], place_in(self.new_folder(), file.name))
+        return value
+
     def has(self, value: dict[str, Any]) -> bool:
         return isinstance(value.get("$file"), str) and value["$file"] in self.paths
-
-    def copy_of(self, file: Any) -> str:
-        return str(shutil.copyfile(self.paths[file.sha256], place_in(self.new_folder(), file.name)))
-
-    def download(self, file: Any, to: str | memoryview) -> None:
-        if isinstance(to, str):
-            shutil.copyfile(self.paths[file.sha256], to)
-            return
-        with open(self.paths[file.sha256], "rb") as content:
-            content.readinto(to)
 
 
 def refuse(method: str, path: str) -> NoReturn:
@@ -142,7 +137,11 @@ class API(Nodes):
         return self.files.upload(file)
 
     def download(self, file: Any, task: object, to: str | memoryview) -> None:
-        self.files.download(file, to)
+        if isinstance(to, str):
+            shutil.copyfile(self.files.paths[file.sha256], to)
+            return
+        with open(self.files.paths[file.sha256], "rb") as content:
+            content.readinto(to)
 
     def request(self, method: str, path: str, *args: Any, **options: Any) -> Any:
         return self.decode(self.read(method, path))

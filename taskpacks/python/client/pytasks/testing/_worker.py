@@ -17,7 +17,7 @@ from .._base import runtime
 from .._base.errors import TaskStopped
 from .._program import hooks
 from .._values.failures import ClusterError
-from .._values.plain import decode_with_files, to_json
+from .._values.plain import to_json
 
 # These modules are not in this package's source, so type checkers cannot find them: see pytasks._runner.
 errors, checkpoints, event_loops, pack, params, results = (
@@ -74,10 +74,7 @@ class Attempt:
 
     def call_code(self) -> str:
         text = self.record._args
-        values, files = decode_with_files(text, self.files.has)
-        for file in files:
-            file._path = self.files.copy_of(file)
-        result = params.call_task(self.record._code, values, '"$pytasks"' in text, self.results)
+        result = params.call_task(self.record._code, self.files.decode(text), '"$pytasks"' in text, self.results)
         if inspect.iscoroutine(result):
             result = self.loops.run(result)
         elif inspect.isasyncgen(result):
@@ -141,10 +138,7 @@ class Checkpoints(checkpoints.Checkpoints):  # type: ignore[name-defined,misc]
         if items and text != "null":
             yielded = self.record._items or []
             self.record._items = yielded + items[len(yielded):]
-        tree, files = decode_with_files(text, self.files.has)
-        for file in files:
-            file._path = self.files.copy_of(file)
-        return tree
+        return self.files.decode(text)
 
     def store(self, state: object, continues: bool) -> concurrent.futures.Future[bytes]:
         text = checkpoints.write_state(state, self.inline, "", self.files.upload)
