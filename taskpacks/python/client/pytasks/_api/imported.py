@@ -140,6 +140,3 @@ class ApplicationTask(InstalledTask):
                 " modules under [tool.pytasks]." % (self.pack_name, self.type, INSTALL), "unknown_type", 404,
             )
         return pack
-
-    def current_signature(self) -> Any:
-        return self.pack(max_age=0).find(self.type).signature

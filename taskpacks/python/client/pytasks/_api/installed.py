@@ -83,8 +83,8 @@ class InstalledTask(RemoteTask):
     def __repr__(self):
         return "<task %s>" % self.type
 
-    def pack(self, outdated=None):
-        return self.cluster._pack(self.type.partition(".")[0], outdated)
+    def pack(self, outdated=None, max_age=None):
+        return self.cluster._pack(self.type.partition(".")[0], outdated, max_age)
 
     def description(self, outdated=None):
         """Returns the Description of the task. To get a newer one, pass the outdated one."""
@@ -93,7 +93,7 @@ class InstalledTask(RemoteTask):
     def current_signature(self):
         """Returns the signature in the current release. The node cannot notice if map takes an argument for a new
         parameter as its own option."""
-        return self.cluster._pack(self.type.partition(".")[0], max_age=0).find(self.type).signature
+        return self.pack(max_age=0).find(self.type).signature
 
     def with_options(self, options):
         return InstalledTask(self.cluster, self.type, options)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from json.encoder import encode_basestring_ascii as quote  # type: ignore[attr-defined]
-from typing import Any, Callable, Dict, Mapping, NamedTuple, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Tuple
 
 from .._base.json_text import loads
 from .._base.notices import tell
@@ -36,9 +36,9 @@ class Submission(NamedTuple):
     moment: Any = None  # a pytasks._folder.reuse.Moment, if it may get an earlier result that depends on files
 
     @classmethod
-    def of(cls, task: Mapping[str, Any], write: Callable[[Any], str] = dump) -> Submission:
-        options = {name: write(value) for name, value in task.items() if name not in ("type", "args", "inputs")}
-        args = {name: write(value) for name, value in task["args"].items()}
+    def of(cls, task: Mapping[str, Any]) -> Submission:
+        options = {name: dump(value) for name, value in task.items() if name not in ("type", "args", "inputs")}
+        args = {name: dump(value) for name, value in task["args"].items()}
         return cls(task["type"], args, options, tuple(task.get("inputs", ())))
 
     def with_options(self, more: Members) -> Submission:

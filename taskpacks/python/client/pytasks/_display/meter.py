@@ -69,7 +69,7 @@ class Meter:
         """Returns the calls that have ended, and the failed ones among them."""
         return self.done + self.failed, self.failed
 
-    def text(self, width: int, is_last: bool = False, bar: int = BAR) -> str:
+    def text(self, width: int, is_last: bool = False) -> str:
         (ended, failed), total = self.counts(), self.total
         seconds = time.monotonic() - self.since
         parts = ["%d/%d" % (ended, max(ended, total)) if total else "%d done" % ended]
@@ -80,7 +80,7 @@ class Meter:
         else:
             parts += self.forecast(ended, seconds)
         rest = ", ".join(parts)
-        bar = min(bar, width - len(self.name) - len(rest) - 4)
+        bar = min(BAR, width - len(self.name) - len(rest) - 4)
         full = bar * min(ended, total) // total if total else 0
         drawn = " [%s%s]" % ("#" * full, "." * (bar - full)) if total and bar >= BAR // 4 else ""
         return "%s%s %s" % (self.name, drawn, rest)
@@ -107,7 +107,7 @@ class Uploads(Meter):
     def is_busy(self) -> bool:
         return uploading.threads > 0
 
-    def text(self, width: int, is_last: bool = False, bar: int = BAR) -> str:
+    def text(self, width: int, is_last: bool = False) -> str:
         return "" if is_last else "pytasks: " + upload_text()
 
 
