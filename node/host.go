@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -10,7 +9,7 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
-	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -179,22 +178,12 @@ func releasingMemory(c security.Credentials) security.Credentials {
 
 // cpuTimes returns the ticks that the machine's CPUs were busy, and the total.
 func cpuTimes() (busy, total uint64) {
-	text, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0, 0
-	}
-	line, _, _ := bytes.Cut(text, []byte("\n"))
-	for i, f := range bytes.Fields(line) {
-		if i == 0 || i > 8 { // "cpu"; guest times are part of user time
-			continue
-		}
-		n, _ := strconv.ParseUint(string(f), 10, 64)
-		total += n
-		if i != 4 && i != 5 { // idle, iowait
-			busy += n
-		}
-	}
-	return busy, total
+	text, _ := os.ReadFile("/proc/stat")                             // without it, all are 0
+	var user, nice, system, idle, iowait, irq, softirq, steal uint64 // guest times are part of user time
+	_, _ = fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d %d",
+		&user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal)
+	busy = user + nice + system + irq + softirq + steal
+	return busy, busy + idle + iowait
 }
 
 // memoryUsed returns the share of the machine's memory that is in use, 0 to 1.
@@ -209,23 +198,12 @@ func memoryUsed() float64 {
 // readMemory returns how much memory the machine has, and how much of it programs can still use, in
 // bytes. Without /proc, both are 0.
 func readMemory() (free, total uint64) {
-	text, err := os.ReadFile("/proc/meminfo")
-	if err != nil {
-		return 0, 0
+	text, _ := os.ReadFile("/proc/meminfo")
+	field := func(name string) uint64 {
+		var kB uint64
+		_, rest, _ := strings.Cut(string(text), name)
+		_, _ = fmt.Sscan(rest, &kB)
+		return 1024 * kB
 	}
-	const kB = 1024
-	return kB * memField(text, "MemAvailable:"), kB * memField(text, "MemTotal:")
-}
-
-func memField(text []byte, name string) uint64 {
-	_, rest, ok := bytes.Cut(text, []byte(name))
-	if !ok {
-		return 0
-	}
-	fields := bytes.Fields(rest[:min(len(rest), 40)])
-	if len(fields) == 0 {
-		return 0
-	}
-	n, _ := strconv.ParseUint(string(fields[0]), 10, 64)
-	return n
+	return field("MemAvailable:"), field("MemTotal:")
 }
