@@ -111,10 +111,7 @@ func watchMachine(ctx context.Context, setLoad func(load byte), trim func()) {
 	heap := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	var allocated, released uint64 // bytes allocated until the last measurement, and until the last release
 	lastBusy, lastTotal := cpuTimes()
-	for pause := watchEvery; ; {
-		if !loops.Sleep(ctx, pause) {
-			return
-		}
+	for pause := watchEvery; loops.Sleep(ctx, pause); {
 		busy, total := cpuTimes()
 		cpu := 0.0
 		if total > lastTotal {

@@ -158,10 +158,7 @@ func runBoot(ctx context.Context, n *Node) (moved bool, err error) {
 // stopOnNewAddress stops the node when it needs a new address, and then returns true. It returns false when ctx
 // ends. drain stops the node gracefully.
 func (n *Node) stopOnNewAddress(ctx context.Context, drain func()) bool {
-	for {
-		if !loops.Sleep(ctx, n.cluster.UntilBeat(checkAddressEvery)) {
-			return false
-		}
+	for loops.Sleep(ctx, n.cluster.UntilBeat(checkAddressEvery)) {
 		next := n.cluster.NewAddress()
 		if next == "" || n.accepting.Err() != nil {
 			continue
@@ -179,6 +176,7 @@ func (n *Node) stopOnNewAddress(ctx context.Context, drain func()) bool {
 		}
 		return true
 	}
+	return false
 }
 
 // tuneGC chooses between gcPercent and frugalGCPercent after each collection, until ctx ends. A timer would

@@ -92,8 +92,6 @@ func (m *membership) Run(ctx context.Context) error {
 	if err := m.register(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
-	next := time.NewTimer(0)
-	defer next.Stop()
 	lastContact, packsChanged := time.Now(), false
 	cutOff := false // no leader has answered for executor.LeaderTimeout
 	for {
@@ -129,12 +127,12 @@ func (m *membership) Run(ctx context.Context) error {
 			m.log.Warn("no leader answers, tasks run until their leases end", "after", executor.LeaderTimeout)
 			cutOff = true
 		}
-		next.Reset(m.link.UntilBeat(heartbeatEvery))
+		pause := m.link.UntilBeat(heartbeatEvery)
 		if err != nil || packsChanged {
-			next.Reset(retryHeartbeat)
+			pause = retryHeartbeat
 		}
 		select {
-		case <-next.C:
+		case <-time.After(pause):
 		case <-changed:
 		case <-m.packs.NodePacksChanged():
 			packsChanged = true
@@ -400,10 +398,6 @@ func (d *drainer) Run(ctx context.Context) error {
 	var current *fsm.Drain // nil while this node accepts tasks
 	var began time.Time
 	drained := false // no task runs here any more, and the log says so
-	overdue := time.NewTimer(0)
-	retry := time.NewTimer(0)
-	defer overdue.Stop()
-	defer retry.Stop()
 	for {
 		elected := d.link.LeaderChanged()
 		previous := current
@@ -417,13 +411,14 @@ func (d *drainer) Run(ctx context.Context) error {
 			d.log.Info("draining until resumed", "timeout", d.timeoutOf(current))
 		}
 		var idle <-chan struct{} // nil blocks forever
+		var overdue, retry <-chan time.Time
 		if current != nil {
 			if d.transferLeadership(ctx) {
-				retry.Reset(transferPause)
+				retry = time.After(transferPause)
 			}
 			left := time.Until(began.Add(d.timeoutOf(current)))
 			if left > 0 {
-				overdue.Reset(left)
+				overdue = time.After(left)
 			}
 			if idle = d.stopTasks(left <= 0); idle == nil && !drained {
 				d.log.Info("drained: nothing runs here")
@@ -432,8 +427,8 @@ func (d *drainer) Run(ctx context.Context) error {
 		}
 		select {
 		case <-idle:
-		case <-overdue.C:
-		case <-retry.C:
+		case <-overdue:
+		case <-retry:
 		case <-d.changed:
 		case <-elected:
 		case <-ctx.Done():

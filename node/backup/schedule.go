@@ -155,10 +155,7 @@ func (s *Schedule) removeUnfinished() error {
 // before that there is nothing to save.
 func (s *Schedule) Run(ctx context.Context, joined func() bool) error {
 	retry, wait := firstRetry, s.untilNext()
-	for {
-		if !loops.Sleep(ctx, wait) {
-			return nil
-		}
+	for loops.Sleep(ctx, wait) {
 		if !joined() {
 			wait = checkReady
 			continue
@@ -175,6 +172,7 @@ func (s *Schedule) Run(ctx context.Context, joined func() bool) error {
 		}
 		wait, retry = s.cfg.Every, firstRetry
 	}
+	return nil
 }
 
 // untilNext returns how long it takes until the next backup is due.

@@ -84,8 +84,6 @@ func (f *Feed) Observe(c fsm.Changes) {
 
 // Run wakes the readers when there are new events, until ctx ends.
 func (f *Feed) Run(ctx context.Context) error {
-	pause := time.NewTimer(0)
-	defer pause.Stop()
 	for {
 		select {
 		case <-f.applied:
@@ -96,10 +94,10 @@ func (f *Feed) Run(ctx context.Context) error {
 		close(f.changed)
 		f.changed = make(chan struct{})
 		f.mu.Unlock()
-		pause.Reset(gatherTime)
+		pause := time.After(gatherTime)
 		f.dispatch()
 		select {
-		case <-pause.C:
+		case <-pause:
 		case <-ctx.Done():
 			return nil
 		}

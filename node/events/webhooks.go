@@ -110,8 +110,6 @@ func (w *Webhooks) Lead(ctx context.Context, _ uint64) error {
 	var senders sync.WaitGroup
 	defer w.http.CloseIdleConnections()
 	defer senders.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	for {
 		for name, r := range byName {
 			if w.Webhook(name).GetVersion() != r.version { // it was changed or removed
