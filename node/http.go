@@ -311,10 +311,7 @@ func digest(state *fsm.State) http.HandlerFunc {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(struct {
-			Applied uint64 `json:"applied"`
-			SHA256  string `json:"sha256"`
-		}{applied, fmt.Sprintf("%x", sum)})
+		_ = json.NewEncoder(w).Encode(map[string]any{"applied": applied, "sha256": fmt.Sprintf("%x", sum)})
 	}
 }
 

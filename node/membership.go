@@ -288,20 +288,14 @@ func (m *membership) leave(ctx context.Context) {
 	})
 }
 
-// parseLabels parses labels of the form key=value, and sorts them by key.
-func parseLabels(texts []string) []*fsm.Label {
-	byKey := map[string]string{}
+// parseLabels parses labels of the form key=value, and sorts them by key. Config.Validate has checked them.
+func parseLabels(texts []string) (labels []*fsm.Label) {
 	for _, text := range texts {
 		key, value, _ := strings.Cut(text, "=")
-		byKey[key] = value
+		labels = append(labels, &fsm.Label{Key: key, Value: value})
 	}
-	var out []*fsm.Label
-	for label := range strings.SplitSeq(fsm.FormatWhere(byKey), ",") {
-		if key, value, ok := strings.Cut(label, "="); ok {
-			out = append(out, &fsm.Label{Key: key, Value: value})
-		}
-	}
-	return out
+	slices.SortFunc(labels, func(a, b *fsm.Label) int { return strings.Compare(a.Key, b.Key) })
+	return labels
 }
 
 // maxContactGap is the longest pause between two answers after which the second one needs no proof
@@ -389,9 +383,6 @@ type drainer struct {
 
 	transferError string // why the last transfer of leadership failed, or ""; used by Run only
 }
-
-// notify makes Run read this node's record again. It does not block.
-func (d *drainer) notify() { loops.Notify(d.changed) }
 
 // Run drains this node whenever its record says so, until ctx ends.
 func (d *drainer) Run(ctx context.Context) error {

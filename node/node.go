@@ -45,6 +45,7 @@ import (
 	"pytasks/node/internal/confine"
 	"pytasks/node/internal/folders"
 	"pytasks/node/internal/invite"
+	"pytasks/node/internal/loops"
 	"pytasks/node/internal/outside"
 	"pytasks/node/internal/pool"
 	"pytasks/node/internal/values"
@@ -246,7 +247,7 @@ func (n *Node) observe(c fsm.Changes) {
 	n.sched.Observe(c)
 	n.wantScripts(c.Tasks)
 	if c.Nodes || c.Reset {
-		n.drainer.notify()
+		loops.Notify(n.drainer.changed)
 	}
 }
 

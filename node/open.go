@@ -177,11 +177,9 @@ func (n *Node) openScheduler() error {
 func (n *Node) openPacks() (err error) {
 	dirs := map[string]string{}
 	for _, name := range []string{"envs", "wasm", "unpacked", "caches"} {
-		dir, err := n.dir.Sub(name)
-		if err != nil {
+		if dirs[name], err = n.dir.Sub(name); err != nil {
 			return err
 		}
-		dirs[name] = dir
 	}
 	for _, name := range []string{"packs", "work", "shipped"} { // cleared at every start
 		dirs[name] = filepath.Join(n.cfg.DataDir, name)
