@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"pytasks/cluster/blob"
+	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/node/backup/format"
 	"pytasks/node/internal/loops"
@@ -80,15 +81,7 @@ func NewSaver(cfg SaverConfig) *Saver {
 }
 
 // errBusy is returned while another snapshot is being written.
-var errBusy = busyError{}
-
-type busyError struct{}
-
-func (busyError) Code() string { return "busy" }
-
-func (busyError) Error() string {
-	return "this node is already writing a snapshot: try again later, or ask another node"
-}
+var errBusy = rpc.NewError("busy", "this node is already writing a snapshot: try again later, or ask another node")
 
 // Save writes a snapshot of the cluster to w. It contains everything that was committed before the
 // call. If Save fails before it writes the first byte, the error has a code for the API.

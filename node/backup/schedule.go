@@ -198,10 +198,7 @@ func (s *Schedule) write(ctx context.Context) error {
 		return fmt.Errorf("write into --backup-dir: %w", err)
 	}
 	head, err := s.source.SaveWhenIdle(ctx, f)
-	size := int64(0)
-	if info, statErr := f.Stat(); statErr == nil {
-		size = info.Size()
-	}
+	size, _ := f.Seek(0, io.SeekEnd) // only for the log and a metric
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(part, path)
 	}

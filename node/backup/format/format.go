@@ -96,9 +96,7 @@ func (f *Writer) Close() error {
 		return fmt.Errorf("write a snapshot: %s were written, but the header announced %s", got, want)
 	}
 	_ = f.out.WriteByte(byte(kindEnd))
-	if err := f.out.Flush(); err != nil {
-		return fmt.Errorf("write a snapshot: %w", err)
-	}
+	_ = f.out.Flush() // completes the sum; the next one returns the error too
 	_, _ = f.out.Write(f.sum.Sum(nil))
 	if err := f.out.Flush(); err != nil {
 		return fmt.Errorf("write a snapshot: %w", err)
@@ -161,37 +159,30 @@ type Record struct {
 // NewReader reads the header of a file.
 func NewReader(r io.Reader) (*Reader, error) {
 	f := &Reader{in: bufio.NewReaderSize(r, 64<<10), sum: sha256.New(), content: sha256.New(), done: true}
-	if err := f.open(); err != nil {
+	line := make([]byte, len(magic))
+	if err := f.fill(line); err != nil && !errors.Is(err, ErrDamaged) {
 		return nil, err
 	}
-	return f, nil
-}
-
-func (f *Reader) open() error {
-	line := make([]byte, len(magic))
-	if err := f.fill(line); err != nil || string(line) != magic {
-		if errors.Is(err, ErrDamaged) || err == nil {
-			return f.wrongFile(line)
-		}
-		return err
+	if string(line) != magic { // also if the file is shorter
+		return nil, f.wrongFile(line)
 	}
 	if err := f.begin(); err != nil {
-		return err
+		return nil, err
 	}
 	if f.record.Kind != KindHeader {
-		return f.damage("got a record of kind %q instead of the header", f.record.Kind)
+		return nil, f.damage("got a record of kind %q instead of the header", f.record.Kind)
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxHeader+1))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(text) > maxHeader {
-		return f.damage("the header is larger than %d bytes", maxHeader)
+		return nil, f.damage("the header is larger than %d bytes", maxHeader)
 	}
 	if err := json.Unmarshal(text, &f.head); err != nil {
-		return f.damage("the header cannot be read: %v", err)
+		return nil, f.damage("the header cannot be read: %v", err)
 	}
-	return nil
+	return f, nil
 }
 
 // wrongFile returns the error for a file with an unknown first line.
@@ -217,10 +208,8 @@ func (f *Reader) Next() (Record, error) {
 	if f.err != nil {
 		return Record{}, f.err
 	}
-	if !f.done {
-		if _, err := io.Copy(io.Discard, f); err != nil {
-			return Record{}, err
-		}
+	if _, err := io.Copy(io.Discard, f); err != nil {
+		return Record{}, err
 	}
 	last := f.record
 	if err := f.begin(); err != nil {
