@@ -179,10 +179,10 @@ func (d *Dir) read() error {
 
 func (d *Dir) write() error {
 	text, err := json.Marshal(d.identity)
-	if err != nil {
-		return fmt.Errorf("write identity: %w", err)
+	if err == nil {
+		err = writeDurably(filepath.Join(d.Path, IdentityFile), append(text, '\n'), d.fault)
 	}
-	if err := writeDurably(filepath.Join(d.Path, IdentityFile), append(text, '\n'), d.fault); err != nil {
+	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	return nil

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -108,63 +109,58 @@ func Restore(r io.Reader, dir string, log *slog.Logger) (out *Restored, err erro
 		return nil, fmt.Errorf("write to the data directory: %w", err)
 	}
 	d := &Dir{Path: dir, identity: identity{ID: uuid.NewString(), Level: fsm.MaxLevel}}
-	return (&restorer{in: in, dir: d, log: log}).run()
+	return d.restore(in, log)
 }
 
-type restorer struct {
-	in    *format.Reader
-	dir   *Dir
-	log   *slog.Logger
-	state *fsm.State
-	blobs *blob.Store
-}
-
-func (r *restorer) run() (out *Restored, err error) {
+// restore fills a directory that is locked and has only RestoringFile.
+func (d *Dir) restore(in *format.Reader, log *slog.Logger) (out *Restored, err error) {
 	dirs := map[string]string{}
 	for _, name := range []string{"state", "blobs", "folders", "cluster"} {
-		if dirs[name], err = r.dir.Sub(name); err != nil {
+		if dirs[name], err = d.Sub(name); err != nil {
 			return nil, err
 		}
 	}
-	if r.blobs, err = blob.Open(dirs["blobs"]); err != nil {
+	blobs, err := blob.Open(dirs["blobs"])
+	if err != nil {
 		return nil, err
 	}
-	state, closeState, err := openState(dirs["state"], r.log)
+	state, closeState, err := openState(dirs["state"], log)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, closeState()) }()
-	r.state = state
-	if err := r.copyRecords(dirs["folders"]); err != nil {
+	if err := copyRecords(in, state, blobs, dirs["folders"]); err != nil {
 		return nil, err
 	}
-	out = &Restored{Dir: r.dir.Path, Node: r.dir.ID, Header: r.in.Header()}
-	if err := sameIndex(out.Index, r.state.Applied()); err != nil {
+	out = &Restored{Dir: d.Path, Node: d.ID, Header: in.Header()}
+	if err := sameIndex(out.Index, state.Applied()); err != nil {
 		return nil, err
 	}
-	if out.Changes, err = r.state.StartNewCluster(); err != nil {
+	if out.Changes, err = state.StartNewCluster(); err != nil {
 		return nil, err
 	}
-	write := func(w io.Writer) error { return r.state.WriteSnapshot(w) }
 	out.Cluster, err = cluster.CreateFromSnapshot(
-		dirs["cluster"], r.dir.ID, out.Header.Cluster, out.Changes.Index, max(out.Header.Term, 1), write, r.log)
+		dirs["cluster"], d.ID, out.Header.Cluster, out.Changes.Index, max(out.Header.Term, 1), state.WriteSnapshot, log)
 	if err != nil {
 		return nil, err
 	}
-	if out.State, err = summaryOf(r.state); err != nil {
+	if out.State, err = summaryOf(state); err != nil {
 		return nil, err
 	}
 	// Write the identity last. Its boot number is 0, because the node has not started yet.
-	if err := r.dir.write(); err != nil {
+	if err := d.write(); err != nil {
 		return nil, err
 	}
-	return out, removeDurably(filepath.Join(r.dir.Path, RestoringFile))
+	if err := os.Remove(filepath.Join(d.Path, RestoringFile)); err != nil {
+		return nil, err
+	}
+	return out, SyncDir(d.Path) // so that the file stays removed after a crash
 }
 
 // copyRecords copies the state, the blobs and the folders into the data directory.
-func (r *restorer) copyRecords(foldersDir string) error {
+func copyRecords(in *format.Reader, state *fsm.State, blobs *blob.Store, foldersDir string) error {
 	for {
-		record, err := r.in.Next()
+		record, err := in.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -173,11 +169,11 @@ func (r *restorer) copyRecords(foldersDir string) error {
 		}
 		switch {
 		case record.Kind == format.KindState:
-			err = r.state.Restore(r.in)
-		case record.Kind == format.KindBlob && blob.Digest(record.Name).String() == r.in.Header().Folders:
-			err = folders.Restore(r.in, foldersDir)
+			err = state.Restore(in)
+		case record.Kind == format.KindBlob && blob.Digest(record.Name).String() == in.Header().Folders:
+			err = folders.Restore(in, foldersDir)
 		case record.Kind == format.KindBlob:
-			_, _, err = r.blobs.Put(r.in, r.in.Header().BlobBytes) // the reader verifies the hash
+			_, _, err = blobs.Put(in, in.Header().BlobBytes) // the reader verifies the hash
 		}
 		if err != nil {
 			return err
@@ -188,9 +184,8 @@ func (r *restorer) copyRecords(foldersDir string) error {
 func summaryOf(s *fsm.State) (*fsm.Summary, error) {
 	r, w := io.Pipe()
 	go func() { w.CloseWithError(s.WriteSnapshot(w)) }()
-	sum, err := fsm.Summarize(r)
-	r.CloseWithError(errors.New("stopped reading"))
-	return sum, err
+	defer r.Close() // ends the writer
+	return fsm.Summarize(r)
 }
 
 // removeContents removes everything in a directory.
@@ -203,15 +198,6 @@ func removeContents(dir string) error {
 		return fmt.Errorf("empty %s: %w", dir, err)
 	}
 	return nil
-}
-
-// removeDurably removes a file and syncs its directory, so that the file stays removed after a
-// crash.
-func removeDurably(file string) error {
-	if err := os.Remove(file); err != nil {
-		return err
-	}
-	return SyncDir(filepath.Dir(file))
 }
 
 // Recovery turns the data directory of a stopped node into a new cluster with this node only.
@@ -254,23 +240,16 @@ func (r *Recovery) Run() (id string, err error) {
 // openState opens the state in a directory. closeState closes it, and also returns the error if the
 // state has failed in the background.
 func openState(dir string, log *slog.Logger) (s *fsm.State, closeState func() error, err error) {
-	failed := make(chan error, 1)
-	s, err = fsm.Open(fsm.Config{Dir: dir, Logger: log, Fatal: func(err error) {
-		select {
-		case failed <- err:
-		default:
-		}
-	}})
+	failed, fail := context.WithCancelCause(context.Background()) // keeps the first error
+	s, err = fsm.Open(fsm.Config{Dir: dir, Logger: log, Fatal: fail})
 	if err != nil {
 		return nil, nil, err
 	}
 	return s, func() error {
 		err := s.Close()
-		select {
-		case broken := <-failed:
+		if broken := context.Cause(failed); broken != nil {
 			return errors.Join(err, fmt.Errorf("state: %w", broken))
-		default:
-			return err
 		}
+		return err
 	}, nil
 }
