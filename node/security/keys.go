@@ -1,6 +1,7 @@
 package security
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -66,8 +67,8 @@ type Keys struct {
 	// givenID tells the given key and the issuers from those of other nodes. It is empty if there are none.
 	givenID string
 
-	// otherKeys has the names of the nodes that were given another key, nil if there are none.
-	otherKeys atomic.Pointer[string]
+	// otherKeys has the names of the nodes that were given another key, as a string. It may be empty.
+	otherKeys atomic.Value
 
 	mu     sync.Mutex
 	set    *auth.KeySet     // the last result of Set; guarded by mu
@@ -149,8 +150,7 @@ func (k *Keys) List() (views []httpapi.KeyView) {
 		if ms == 0 {
 			return nil
 		}
-		t := time.UnixMilli(ms).UTC()
-		return &t
+		return new(time.UnixMilli(ms).UTC())
 	}
 	for i, key := range k.cfg.State.SigningKeys().GetKeys() {
 		views = append(views, httpapi.KeyView{
@@ -198,12 +198,9 @@ func (k *Keys) create() (*fsm.SigningKey, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create a signing key: %w", err)
 	}
-	public, err := key.PKIX()
-	if err != nil {
-		return nil, fmt.Errorf("create a signing key: %w", err)
-	}
-	private, err := key.PKCS8()
-	if err != nil {
+	public, publicErr := key.PKIX()
+	private, privateErr := key.PKCS8()
+	if err := cmp.Or(publicErr, privateErr); err != nil {
 		return nil, fmt.Errorf("create a signing key: %w", err)
 	}
 	by, sealed := k.cfg.Secrets.seal(keyLabel, private)
@@ -289,10 +286,7 @@ func (k *Keys) compare(ctx context.Context) (all bool) {
 		return false // a node that did not answer may still have another key
 	}
 	old := k.Problem()
-	if k.otherKeys.Store(nil); names != nil {
-		text := strings.Join(names, ", ")
-		k.otherKeys.Store(&text)
-	}
+	k.otherKeys.Store(strings.Join(names, ", "))
 	if now := k.Problem(); now != "" && now != old {
 		k.log.Warn(now)
 	}
@@ -319,10 +313,10 @@ func (k *Keys) answerGivenID(context.Context, string, []byte) ([]byte, error) {
 // Problem says why this node refuses tokens that should work, and what to do about it. It returns "" if it knows of
 // no reason.
 func (k *Keys) Problem() string {
-	if names := k.otherKeys.Load(); names != nil {
+	if names, _ := k.otherKeys.Load().(string); names != "" {
 		return fmt.Sprintf("this node and %s have different keys or issuers, so they accept different tokens: "+
 			"start all nodes with the same --issuers, --jwt-private-key and --jwt-public-key "+
-			"(JWT_PRIVATE_PEM and JWT_PUBLIC_PEM), or without any", *names)
+			"(JWT_PRIVATE_PEM and JWT_PUBLIC_PEM), or without any", names)
 	}
 	for _, issuer := range k.issuers {
 		if url, lacks := issuer.LacksKeys(); lacks {

@@ -87,7 +87,6 @@ func OpenSecrets(cfg SecretsConfig) (*Secrets, error) {
 	if len(cfg.Given) == 0 {
 		return s, nil
 	}
-	var accepted []secret.Secret
 	text, err := os.ReadFile(s.file)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -100,27 +99,20 @@ func OpenSecrets(cfg SecretsConfig) (*Secrets, error) {
 		if err := json.Unmarshal(text, &s.saved); err != nil {
 			return nil, fmt.Errorf("%s is damaged: remove it, and start the node with the newest secret", s.file)
 		}
-		if accepted, err = parseSecrets(s.saved.Secrets); err != nil {
+	}
+	var accepted []secret.Secret
+	for _, text := range s.saved.Secrets {
+		one, err := secret.Parse(text)
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s.file, err)
 		}
+		accepted = append(accepted, one)
 	}
 	if !slices.Equal(secretIDs(cfg.Given), s.saved.Given) {
 		accepted = append(accepted, cfg.Given...)
 	}
 	s.ring = secret.NewRing(accepted[0], accepted[1:]...)
 	return s, nil
-}
-
-func parseSecrets(texts []string) ([]secret.Secret, error) {
-	var all []secret.Secret
-	for _, text := range texts {
-		one, err := secret.Parse(text)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, one)
-	}
-	return all, nil
 }
 
 // secretIDs returns the id of each secret.
