@@ -61,11 +61,11 @@ type Config struct {
 
 // Manager orders and ends the machines of pools while this node leads.
 type Manager struct {
-	cfg     Config
-	pools   []config.Pool
-	log     *slog.Logger
-	refused atomic.Pointer[error]     // why the last invitation could not be made; nil if it could
-	failing atomic.Pointer[[]failing] // as of the leader's last round
+	cfg       Config
+	pools     []config.Pool
+	log       *slog.Logger
+	refused   atomic.Pointer[error]   // why the last invitation could not be made; nil if it could
+	lastRound atomic.Pointer[[]*pool] // the pools as of the leader's last round; nil on other nodes
 
 	mu        sync.Mutex
 	processes map[string]*process  // the commands that this node has started, by order; guarded by mu
@@ -114,16 +114,16 @@ func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer m.refused.Store(nil)
-	defer m.failing.Store(nil)
+	defer m.lastRound.Store(nil)
 	wg.Go(func() { m.watchSlurm(ctx, &wg) })
 	lackingSince, arrivals := make([]time.Time, len(m.pools)), make([]time.Duration, len(m.pools))
 	for len(m.pools) > 0 && loops.Sleep(ctx, roundEvery) {
 		pools := m.read()
-		m.noteFailures(pools)
 		for i, p := range pools {
 			p.arrival = p.learnArrival(arrivals[i])
 			arrivals[i] = p.arrival
 		}
+		m.lastRound.Store(&pools)
 		for i, plan := range decide(pools, m.cfg.Unplaced(), m.now()) {
 			m.tidy(ctx, &wg, pools[i], plan)
 			if plan.order == 0 {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -76,29 +75,17 @@ func (m *Manager) report() report {
 	return r
 }
 
-// failing is a pool whose last order has failed.
-type failing struct {
-	machine *scheduler.Worker
-	reason  string
-}
-
-func (m *Manager) noteFailures(pools []*pool) {
-	var all []failing
-	for _, p := range pools {
-		if failed, _ := p.failures(m.now()); len(failed) > 0 {
-			all = append(all, failing{machineOf(&p.Pool), "the fleet " + p.Name + " has failed: " + failed[len(failed)-1].Failure})
-		}
-	}
-	m.failing.Store(&all)
-}
-
 // FailureFor returns the failure of a pool whose machines could run a task, or "". It works only on the leader.
 func (m *Manager) FailureFor(task *fsm.Task) string {
-	if all := m.failing.Load(); all != nil {
-		queue := fsm.QueueKey{Where: task.Where, Needs: task.Resources.Needs()}
-		waiting := scheduler.Waiting{Queue: queue, TimeoutMs: task.TimeoutMs}
-		if i := slices.IndexFunc(*all, func(f failing) bool { return waiting.Suits(f.machine) }); i >= 0 {
-			return (*all)[i].reason
+	pools := m.lastRound.Load()
+	if pools == nil {
+		return ""
+	}
+	queue := fsm.QueueKey{Where: task.Where, Needs: task.Resources.Needs()}
+	waiting := scheduler.Waiting{Queue: queue, TimeoutMs: task.TimeoutMs}
+	for _, p := range *pools {
+		if failed, _ := p.failures(m.now()); len(failed) > 0 && waiting.Suits(machineOf(&p.Pool)) {
+			return "the fleet " + p.Name + " has failed: " + failed[len(failed)-1].Failure
 		}
 	}
 	return ""
