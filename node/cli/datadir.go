@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -46,11 +47,7 @@ the cluster, run that instead: it takes these steps for you.
 		if err != nil {
 			return err
 		}
-		defer func() {
-			if closed := r.Close(); err == nil {
-				err = closed
-			}
-		}()
+		defer func() { err = cmp.Or(err, r.Close()) }()
 		found, err := r.Files.State()
 		if err != nil {
 			return err

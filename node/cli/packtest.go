@@ -151,11 +151,8 @@ func (c *cli) withPack(
 
 // cacheDir returns the user's cache folder, or fallback if there is none.
 func cacheDir(fallback string) string {
-	dir, err := os.UserCacheDir()
-	if err != nil {
-		return fallback
-	}
-	return dir
+	dir, _ := os.UserCacheDir()
+	return cmp.Or(dir, fallback)
 }
 
 // withTraceback appends the traceback of the pack's code to an error, if there is one.

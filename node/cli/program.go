@@ -46,7 +46,7 @@ type Program struct {
 func (p Program) Execute(ctx context.Context, args []string) int {
 	c := commands.New(p.Version)
 	c.Getenv = agent.OnHost(c.Getenv)
-	return withNode(c, p.withoutRemembered()).Execute(ctx, args)
+	return withNode(c, Program{Open: p.openWithoutRemembered}).Execute(ctx, args)
 }
 
 // cli is a run of the command line that has the node's commands, too.
@@ -74,16 +74,12 @@ func withNode(client *commands.CLI, p Program) *cli {
 	return c
 }
 
-// withoutRemembered keeps Go tasks, which run in the process of their node, from the clusters of the node's user.
-func (p Program) withoutRemembered() Program {
-	open := p.Open
-	p.Open = func(ctx context.Context, cfg config.Config) (Node, error) {
-		if err := os.Setenv(remembered.Variable, remembered.None); err != nil {
-			return nil, err
-		}
-		return open(ctx, cfg)
+// openWithoutRemembered keeps Go tasks, which run in the process of their node, from the clusters of the node's user.
+func (p Program) openWithoutRemembered(ctx context.Context, cfg config.Config) (Node, error) {
+	if err := os.Setenv(remembered.Variable, remembered.None); err != nil {
+		return nil, err
 	}
-	return p
+	return p.Open(ctx, cfg)
 }
 
 // hostCommand has what up runs on the machines.

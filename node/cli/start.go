@@ -24,10 +24,15 @@ func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file stri
 	if err := cfg.LoadCredentials(c.Getenv); err != nil {
 		return err
 	}
+	return completeConfig(cfg, flags, c.Getenv)
+}
+
+// completeConfig sets the options that depend on others, and validates cfg.
+func completeConfig(cfg *config.Config, flags *pflag.FlagSet, getenv func(string) string) error {
 	if err := invite.Configure(cfg, flags); err != nil {
 		return err
 	}
-	cfg.Packs = commands.ReferencePacks(cfg.Packs, c.Getenv(commands.ReferencePacksEnv))
+	cfg.Packs = commands.ReferencePacks(cfg.Packs, getenv(commands.ReferencePacksEnv))
 	return cfg.Validate()
 }
 
@@ -133,14 +138,7 @@ func rereadConfig(
 		next.Join, next.Temporary = running.Join, running.Temporary
 		next.Invitation = new(*running.Invitation) // Configure writes to it
 	}
-	if err := invite.Configure(&next, nextFlags); err != nil {
-		return nil, err
-	}
-	next.Packs = commands.ReferencePacks(next.Packs, getenv(commands.ReferencePacksEnv))
-	if err := next.Validate(); err != nil {
-		return nil, err
-	}
-	return &next, nil
+	return &next, completeConfig(&next, nextFlags, getenv)
 }
 
 // changedOptions returns the names of options that differ, in the order of the help text.

@@ -287,12 +287,10 @@ func (l *Load) report(start, finished time.Time) *Report {
 	if !last.IsZero() {
 		finished = finished.Add(latest.Sub(last))
 	}
-	r.Latency = newLatency(latencies)
-	for _, w := range l.workers { // if there are only a few tasks, the first workers may have got none
-		if len(w.latencies) > 0 {
-			r.Latency.First = milliseconds(w.latencies[0])
-			break
-		}
+	if len(latencies) > 0 {
+		first := latencies[0] // newLatency sorts them
+		r.Latency = newLatency(latencies)
+		r.Latency.First = milliseconds(first)
 	}
 	r.Seconds = finished.Sub(start).Seconds()
 	r.AcceptPerS = rate(taken, accepted.Sub(start).Seconds())
@@ -350,9 +348,7 @@ func (w *worker) awaitLast(ctx context.Context) error {
 		return nil
 	}
 	state, err := w.await(ctx, w.ids[len(w.ids)-1])
-	if state != nil {
-		w.lastFinished = state.FinishedAt
-	}
+	w.lastFinished = state.FinishedAt
 	return err
 }
 
@@ -370,7 +366,7 @@ func (w *worker) prepare(ctx context.Context, n int) error {
 		if err != nil {
 			return err
 		}
-		if state == nil || state.Status != "SUCCESS" {
+		if state.Status != "SUCCESS" {
 			return fmt.Errorf("task %s, which is needed for --get, did not succeed", id)
 		}
 	}
@@ -397,18 +393,15 @@ func (w *worker) readTasks(ctx context.Context, ids []string, phase *phaseCounte
 // verify checks up to share of the worker's tasks, evenly spread, and counts those without the
 // right result.
 func (w *worker) verify(ctx context.Context, share int, phase *phaseCounter) error {
-	total := len(w.ids)
-	for k := range min(share, total) {
-		i := k
-		if share < total {
-			i = k * total / share
-		}
+	count := min(share, len(w.ids))
+	for k := range count {
+		i := k * len(w.ids) / count
 		state, err := w.await(ctx, w.ids[i])
 		if err != nil {
 			return err
 		}
 		w.verified++
-		if state == nil || state.Status != "SUCCESS" || w.load.sums() && string(state.Result) != sumOf(i) {
+		if state.Status != "SUCCESS" || w.load.sums() && string(state.Result) != sumOf(i) {
 			w.failed++
 		} else {
 			w.latestFinished = later(w.latestFinished, state.FinishedAt)
@@ -563,37 +556,34 @@ func (w *worker) send(ctx context.Context, method, path, body string) (int, []by
 }
 
 // read returns a task. With wait, the node waits until the task is finished.
-func (w *worker) read(ctx context.Context, id string, wait bool) (*taskState, error) {
+func (w *worker) read(ctx context.Context, id string, wait bool) (state taskState, err error) {
 	path := "/task/" + id
 	if wait {
 		path += "?wait=" + client.RequestWait.String()
 	}
 	text, err := w.call(ctx, http.MethodGet, path, "")
 	if err != nil {
-		return nil, err
+		return state, err
 	}
-	state := &taskState{}
-	if err := json.Unmarshal(text, state); err != nil {
-		return nil, fmt.Errorf("decode the response from %s%s: %w", w.addr(), path, err)
+	if err := json.Unmarshal(text, &state); err != nil {
+		return state, fmt.Errorf("decode the response from %s%s: %w", w.addr(), path, err)
 	}
 	return state, nil
 }
 
-// await waits until a task is finished, and returns its state. It returns nil if the task does not
-// exist or takes longer than finishTimeout.
-func (w *worker) await(ctx context.Context, id string) (*taskState, error) {
+// await waits until a task is finished, and returns its state. That is the zero value if the task
+// does not exist or takes longer than finishTimeout.
+func (w *worker) await(ctx context.Context, id string) (taskState, error) {
 	giveUp := time.Now().Add(finishTimeout)
 	for wait := false; ; wait = true {
 		state, err := w.read(ctx, id, wait)
 		switch {
 		case errors.Is(err, errNotFound):
-			return nil, nil
-		case err != nil:
-			return nil, err
-		case state.Status == "SUCCESS" || state.Status == "FAILURE" || state.Status == "REVOKED":
-			return state, nil
+			return taskState{}, nil
+		case err != nil || state.Status == "SUCCESS" || state.Status == "FAILURE" || state.Status == "REVOKED":
+			return state, err
 		case time.Now().After(giveUp):
-			return nil, nil
+			return taskState{}, nil
 		}
 	}
 }
