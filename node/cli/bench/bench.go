@@ -14,9 +14,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/node/client"
 	"pytasks/taskpacks/rawjson"
@@ -226,18 +227,12 @@ func (l *Load) runGet(ctx context.Context) (*Report, error) {
 
 // each runs a step on all workers at the same time. The first error stops the others.
 func (l *Load) each(ctx context.Context, step func(*worker, context.Context) error) error {
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	var wg sync.WaitGroup
+	group, running := errgroup.WithContext(ctx)
 	for _, w := range l.workers {
-		wg.Go(func() {
-			if err := step(w, ctx); err != nil {
-				stop(err)
-			}
-		})
+		group.Go(func() error { return step(w, running) })
 	}
-	wg.Wait()
-	return context.Cause(ctx)
+	err := group.Wait()
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 // claim takes up to Batch tasks for a worker and returns their number. It returns 0 if there are

@@ -32,10 +32,10 @@ type Local struct {
 	Addrs []string // base URLs
 	dir   string
 	nodes []*localNode
+	stop  context.CancelFunc // tells the nodes to stop
 }
 
 type localNode struct {
-	cmd     *exec.Cmd
 	log     string
 	stopped chan error // receives the error of cmd.Wait
 }
@@ -47,7 +47,8 @@ func StartLocal(ctx context.Context, o LocalOptions) (*Local, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find this program: %w", err)
 	}
-	l := &Local{}
+	running, stop := context.WithCancel(context.Background()) // the nodes outlive ctx
+	l := &Local{stop: stop}
 	if l.dir, err = os.MkdirTemp("", "pytasks-bench-"); err != nil {
 		return nil, fmt.Errorf("create a scratch folder: %w", err)
 	}
@@ -70,7 +71,7 @@ func StartLocal(ctx context.Context, o LocalOptions) (*Local, error) {
 				args = append(args, "--join", addrs[3*k+1])
 			}
 		}
-		n, err := startLocalNode(program, args, filepath.Join(l.dir, fmt.Sprintf("n%d.log", i+1)))
+		n, err := startLocalNode(running, program, args, filepath.Join(l.dir, fmt.Sprintf("n%d.log", i+1)))
 		if err != nil {
 			l.Stop()
 			return nil, err
@@ -88,43 +89,36 @@ func StartLocal(ctx context.Context, o LocalOptions) (*Local, error) {
 	return l, nil
 }
 
-// startLocalNode starts a node. It does not pass on environment variables that configure other
-// nodes.
-func startLocalNode(program string, args []string, log string) (*localNode, error) {
+// startLocalNode starts a node that stops when ctx ends. It does not pass on environment variables
+// that configure other nodes.
+func startLocalNode(ctx context.Context, program string, args []string, log string) (*localNode, error) {
 	file, err := os.Create(log)
 	if err != nil {
 		return nil, fmt.Errorf("create the log of a local node: %w", err)
 	}
 	defer file.Close() // the process has its own descriptor
-	n := &localNode{cmd: exec.Command(program, args...), log: log, stopped: make(chan error, 1)}
-	n.cmd.Stdout, n.cmd.Stderr = file, file
-	n.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes only to this process, which then stops the nodes
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, stopTimeout
+	cmd.Stdout, cmd.Stderr = file, file
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes only to this process, which then stops the nodes
 	for _, setting := range os.Environ() {
 		if !strings.HasPrefix(setting, "PYTASKS_") && !strings.HasPrefix(setting, "WORKER_NAME=") {
-			n.cmd.Env = append(n.cmd.Env, setting)
+			cmd.Env = append(cmd.Env, setting)
 		}
 	}
-	if err := n.cmd.Start(); err != nil {
+	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start a local node: %w", err)
 	}
-	go func() { n.stopped <- n.cmd.Wait() }()
+	n := &localNode{log: log, stopped: make(chan error, 1)}
+	go func() { n.stopped <- cmd.Wait() }()
 	return n, nil
 }
 
 // Stop stops the nodes and deletes their data. It kills nodes that take too long.
 func (l *Local) Stop() {
+	l.stop()
 	for _, n := range l.nodes {
-		n.cmd.Process.Signal(syscall.SIGTERM)
-	}
-	late := time.After(stopTimeout)
-	for _, n := range l.nodes {
-		select {
-		case <-n.stopped:
-		case <-late:
-			late = time.After(0)
-			n.cmd.Process.Kill()
-			<-n.stopped
-		}
+		<-n.stopped
 	}
 	os.RemoveAll(l.dir)
 }
