@@ -161,9 +161,7 @@ func (d *doctor) secrets() ([]secret.Secret, error) {
 	case saved.Ring() != nil:
 		return saved.Ring().Secrets(), nil
 	case d.TokenDir != "":
-		if local := security.OpenLocalSecret(d.TokenDir, d.log); local != nil {
-			return local.Ring().Secrets(), nil
-		}
+		return security.OpenLocalSecret(d.TokenDir, d.log).Ring().Secrets(), nil
 	}
 	return nil, nil
 }

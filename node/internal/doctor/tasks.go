@@ -133,8 +133,8 @@ func (t *tasks) checkPrograms(ctx context.Context) {
 func (t *tasks) checkPython(ctx context.Context) bool {
 	var version string
 	var err error
-	if t.probes, err = t.open(ctx, "probes", pythonPack()); err == nil {
-		version, err = t.probes.call(ctx, taskpacks.Call{}, "interpreter", nil)
+	if t.probes, err = t.open(ctx, "probes", files{"main.py": probes}); err == nil {
+		version, err = t.probes.call(ctx, taskpacks.Call{}, "interpreter", args{})
 	}
 	switch {
 	case errors.Is(err, taskpacks.ErrNotEligible): // the error has the remedy
@@ -286,7 +286,7 @@ func (t *tasks) checkGPUs(ctx context.Context) {
 		t.say("GPU", OK, "", "the node offers none")
 	}
 	for _, gpu := range machine.FirstGPUs(t.Node.GPUs) {
-		name, err := t.probes.call(ctx, taskpacks.Call{GPUs: []string{gpu}}, "cuda", nil)
+		name, err := t.probes.call(ctx, taskpacks.Call{GPUs: []string{gpu}}, "cuda", args{})
 		if err != nil {
 			t.say("GPU", Problem, gpuRemedy(err), "tasks cannot use GPU %s: %v", gpu, err)
 		} else {
@@ -315,11 +315,10 @@ const callTimeout = time.Minute
 // files are the contents of a folder, by path.
 type files map[string]string
 
+// probes has the tasks of most checks.
+//
 //go:embed probes/main.py
 var probes string
-
-// pythonPack has the tasks of most checks.
-func pythonPack() files { return files{"main.py": probes} }
 
 // commandPack has a program of its own, which runs from the data directory.
 func commandPack() files {
@@ -376,7 +375,7 @@ func (t *tasks) try(ctx context.Context, name string, contents files) error {
 	if err != nil {
 		return err
 	}
-	_, err = p.call(ctx, taskpacks.Call{}, "run", nil)
+	_, err = p.call(ctx, taskpacks.Call{}, "run", args{})
 	return errors.Join(err, p.Close())
 }
 
@@ -388,9 +387,6 @@ func (p pack) call(ctx context.Context, call taskpacks.Call, task string, in arg
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	call.ID, call.Attempt, call.Node, call.CPU = "doctor", 1, "doctor", 1
-	if in == nil {
-		in = args{}
-	}
 	raw, err := json.Marshal(in)
 	if err != nil {
 		return "", err
