@@ -155,14 +155,6 @@ func (s Store) CurrentName() string {
 	return cmp.Or(strings.TrimSpace(string(text)), None)
 }
 
-// Current returns the current cluster, or nil if there is none.
-func (s Store) Current() (*Cluster, error) {
-	if name := s.CurrentName(); name != None {
-		return s.Load(name)
-	}
-	return nil, nil
-}
-
 // Save writes a cluster. It does not make it the current one.
 func (s Store) Save(c *Cluster) error {
 	text, err := json.MarshalIndent(c, "", "  ")

@@ -52,7 +52,7 @@ func newRun(cfg Config, byName bool) (r *run, err error) {
 	if r.Terminal != nil { // ssh may ask questions
 		r.logins = make(chan struct{}, 1)
 	}
-	if current, _ := r.Store.Current(); r.Name == "" && current != nil && current.Up != nil {
+	if current, _ := r.Store.Load(r.Store.CurrentName()); r.Name == "" && current != nil && current.Up != nil {
 		r.Name = current.Name
 	}
 	r.Name = cmp.Or(r.Name, "default")

@@ -100,7 +100,7 @@ func (c computer) remember(name, addr, authority, key string) {
 func (c computer) edit(change func(*remembered.Cluster)) {
 	c.t.Helper()
 	store := remembered.Store(filepath.Join(c.home, ".config/pytasks"))
-	cluster, err := store.Current()
+	cluster, err := store.Load(store.CurrentName())
 	must(c.t, err)
 	change(cluster)
 	text, _ := json.Marshal(cluster)
