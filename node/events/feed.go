@@ -62,6 +62,7 @@ func New(cfg Config) *Feed {
 	f := &Feed{
 		Records: cfg.State, cfg: cfg,
 		applied: make(chan struct{}, 1), changed: make(chan struct{}), blocks: map[uint64]*block{},
+		watches: taskWatches{byKey: map[fsm.Key]map[chan struct{}]bool{}},
 	}
 	f.leaderSeen.Store(time.Now().UnixMilli())
 	return f
@@ -211,9 +212,6 @@ func (w *taskWatches) add(task fsm.Key) (changed chan struct{}, remove func()) {
 	changed = make(chan struct{}, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byKey == nil {
-		w.byKey = map[fsm.Key]map[chan struct{}]bool{}
-	}
 	if w.byKey[task] == nil {
 		w.byKey[task] = map[chan struct{}]bool{}
 	}

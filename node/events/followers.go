@@ -169,8 +169,7 @@ func (all *followers) detach(r *follower) {
 		return
 	}
 	if r.after = later(r.after, all.reached); len(r.queued) > 0 {
-		r.after = r.queued[0].Position
-		r.after.Position--
+		r.after = justBefore(r.queued[0].Position)
 	}
 	r.attached, r.queued = false, nil
 	loops.Notify(r.news)
