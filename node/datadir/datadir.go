@@ -64,15 +64,7 @@ func Open(path string, fault fsm.Fault) (*Dir, error) {
 	if err := makePrivate(path); err != nil {
 		return nil, err
 	}
-	lock, err := lockDir(path)
-	if err != nil {
-		return nil, err
-	}
-	d := &Dir{Path: path, lock: lock, fault: fault}
-	if err := d.beginBoot(); err != nil {
-		return nil, errors.Join(err, d.Close())
-	}
-	return d, nil
+	return open(path, fault, (*Dir).beginBoot)
 }
 
 // OpenOffline locks the directory of a node that is not running. It does not count as a start.
@@ -80,12 +72,17 @@ func OpenOffline(path string) (*Dir, error) {
 	if _, err := os.Stat(filepath.Join(path, IdentityFile)); err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a node: %w", path, err)
 	}
+	return open(path, nil, (*Dir).read)
+}
+
+// open locks a directory, and then gets its identity with load.
+func open(path string, fault fsm.Fault, load func(*Dir) error) (*Dir, error) {
 	lock, err := lockDir(path)
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{Path: path, lock: lock}
-	if err := d.read(); err != nil {
+	d := &Dir{Path: path, lock: lock, fault: fault}
+	if err := load(d); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
