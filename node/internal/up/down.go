@@ -99,7 +99,7 @@ func (r *run) leaveOut(ctx context.Context, hosts []*host) (err error) {
 	}
 	for _, h := range hosts {
 		name := r.unlist(h)
-		if gateway := r.hostOf(settings.Hosts[name].Gateway); gateway == nil || gateway.Named {
+		if gateway := r.state.HostOf(settings.Hosts[name].Gateway); gateway == nil || gateway.Named {
 			continue
 		} else if !isReached(gateway) {
 			err = errors.Join(err, fmt.Errorf("%s: %s; the next `pytasks up` removes the SSH key of node %s there",

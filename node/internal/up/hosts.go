@@ -111,7 +111,7 @@ func (r *run) connectAll(ctx context.Context, useInstalled bool) {
 	var found []*host
 	for _, name := range slices.Sorted(maps.Keys(s.Settings.Hosts)) {
 		e := s.Settings.Hosts[name]
-		if r.hostOf(name) != nil || remembered.CheckSSH(e.SSH) != nil {
+		if r.state.HostOf(name) != nil || remembered.CheckSSH(e.SSH) != nil {
 			continue
 		}
 		if i := slices.IndexFunc(s.Hosts, func(h *host) bool { return h.SSH == e.SSH }); i >= 0 {
@@ -149,7 +149,7 @@ func (r *run) followOtherLaptops(ctx context.Context, useInstalled bool) {
 	r.places.Settings = s.Settings
 	maps.DeleteFunc(s.LeftOut, func(_, name string) bool { return entries[name].SSH != "" && !entries[name].LeftOut })
 	for name, e := range entries {
-		if h := cmp.Or(r.hostOf(name), &host{SSH: e.SSH}); e.LeftOut && !h.Named {
+		if h := cmp.Or(r.state.HostOf(name), &host{SSH: e.SSH}); e.LeftOut && !h.Named {
 			s.LeftOut[h.SSH], s.Hosts = name, slices.DeleteFunc(s.Hosts, func(o *host) bool { return o == h })
 		}
 	}
@@ -167,14 +167,6 @@ func (r *run) followOtherLaptops(ctx context.Context, useInstalled bool) {
 		h.Facts = protocol.Facts{Dir: entries[h.NodeName].Dir}
 		return r.connect(ctx, h, useInstalled)
 	})
-}
-
-// hostOf returns the host of a node, or nil.
-func (r *run) hostOf(node string) *host {
-	if i := slices.IndexFunc(r.state.Hosts, func(h *host) bool { return h.NodeName == node }); i >= 0 && node != "" {
-		return r.state.Hosts[i]
-	}
-	return nil
 }
 
 // connect logs in, and starts the agent. With useInstalled, it copies no program to a host that has one.

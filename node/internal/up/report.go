@@ -169,7 +169,7 @@ func (r *run) describeOthers(command string) (lines []string) {
 		command += " --name " + r.Name
 	}
 	for _, name := range slices.Sorted(maps.Keys(others)) {
-		if e, dir := newest.Hosts[name], ""; others[name] && r.hostOf(name) == nil {
+		if e, dir := newest.Hosts[name], ""; others[name] && r.state.HostOf(name) == nil {
 			if base := path.Dir(e.Dir); e.Dir != "" && path.Base(base) != ".pytasks" {
 				dir = " --dir '" + strings.ReplaceAll(base, "'", `'\''`) + "'"
 			}

@@ -108,7 +108,7 @@ func (r round) found() (*Step, error) {
 		return nil, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Settings.Hosts)) {
-		if e := r.Settings.Hosts[name]; e.HasLog && !r.isListed(name) {
+		if e := r.Settings.Hosts[name]; e.HasLog && r.HostOf(name) == nil {
 			return nil, &Refusal{e.SSH, "it has the cluster's data, but `pytasks down` has left it out. To begin anew " +
 				"without that data, run `pytasks down --delete-data` first", Fix{With: []string{e.SSH}}}
 		}
@@ -152,7 +152,7 @@ func (r round) lostVoters() (lost []string) {
 			}
 			voters++
 			isHere := slices.ContainsFunc(r.members, func(o *Host) bool { return o.is(m) && r.inMesh(o) })
-			if !isHere && (m.Status != "alive" || r.isListed(m.Name)) {
+			if !isHere && (m.Status != "alive" || r.HostOf(m.Name) != nil) {
 				missing = append(missing, m.Name)
 			}
 		}
@@ -162,11 +162,6 @@ func (r round) lostVoters() (lost []string) {
 		lost = append(lost, missing...)
 	}
 	return slices.Compact(slices.Sorted(slices.Values(lost)))
-}
-
-// isListed reports whether a node belongs to one of the hosts.
-func (r round) isListed(node string) bool {
-	return slices.ContainsFunc(r.Hosts, func(h *Host) bool { return h.NodeName == node })
 }
 
 // needLeader waits for a leader. It offers a recovery only if it knows what has become of each voter.

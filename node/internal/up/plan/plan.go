@@ -129,6 +129,14 @@ func (s *State) Where(matches func(*Host) bool) []*Host {
 	return filter(s.Hosts, func(h *Host) bool { return h.Trouble == "" && matches(h) })
 }
 
+// HostOf returns the host of a node, or nil.
+func (s *State) HostOf(node string) *Host {
+	if i := slices.IndexFunc(s.Hosts, func(h *Host) bool { return h.NodeName == node }); i >= 0 && node != "" {
+		return s.Hosts[i]
+	}
+	return nil
+}
+
 // Usable returns the hosts without trouble.
 func (s *State) Usable() []*Host { return s.Where(func(*Host) bool { return true }) }
 
