@@ -161,17 +161,15 @@ func parsePrivate(text []byte) (crypto.Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if block.Type == "RSA PRIVATE KEY" {
-		key, err := x509.ParsePKCS1PrivateKey(block.Bytes)
-		if err != nil {
-			return nil, errors.New("it is damaged")
-		}
-		return key, nil
-	}
-	if block.Type != "PRIVATE KEY" {
+	var key any
+	switch block.Type {
+	case "RSA PRIVATE KEY":
+		key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
+	case "PRIVATE KEY":
+		key, err = x509.ParsePKCS8PrivateKey(block.Bytes)
+	default:
 		return nil, fmt.Errorf("a %s is not a private RSA or Ed25519 key", block.Type)
 	}
-	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	signer, ok := key.(crypto.Signer)
 	if err != nil || !ok {
 		return nil, errors.New("it is damaged")

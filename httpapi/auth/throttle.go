@@ -151,9 +151,5 @@ func network(addr string) string {
 	if ip.Is4() {
 		bits = 24
 	}
-	p, err := ip.Prefix(bits)
-	if err != nil {
-		return addr
-	}
-	return p.String()
+	return netip.PrefixFrom(ip, bits).Masked().String()
 }

@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/rawjson"
 
 	"github.com/golang-jwt/jwt/v5"
 )
@@ -224,7 +224,7 @@ func (s *KeySet) Recheck(c *Claims, now time.Time) error {
 	if c.Expires != nil && !now.Before(c.Expires.Time) {
 		return ErrExpired
 	}
-	if !slices.ContainsFunc(s.keys, func(k *Key) bool { return k.ID == c.key }) {
+	if !s.HasKey(c.key) {
 		return ErrKey
 	}
 	return nil
@@ -478,9 +478,7 @@ func (c *Claims) UnmarshalJSON(text []byte) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	if c.LoggedIn, err = readTime(f["auth_time"]); err != nil {
-		c.LoggedIn = nil // other programs may use the claim in their own way
-	}
+	c.LoggedIn, _ = readTime(f["auth_time"]) // other programs may use the claim in their own way
 	if c.Audience, err = readStrings(f["aud"]); err != nil {
 		return fmt.Errorf("aud: %w", err)
 	}
@@ -592,31 +590,15 @@ func members(text []byte) (map[string]json.RawMessage, error) {
 	if !utf8.Valid(text) {
 		return nil, errors.New("not valid UTF-8")
 	}
-	d := json.NewDecoder(bytes.NewReader(text))
-	if open, err := d.Token(); err != nil || open != json.Delim('{') {
+	if !json.Valid(text) || bytes.TrimSpace(text)[0] != '{' {
 		return nil, errNotObject
 	}
 	m := map[string]json.RawMessage{}
-	for d.More() {
-		token, err := d.Token()
-		if err != nil {
-			return nil, err
-		}
-		name, _ := token.(string) // the decoder returns an error for other keys
-		if _, twice := m[name]; twice {
+	for name, value := range rawjson.Members(text) {
+		if m[string(name)] != nil {
 			return nil, fmt.Errorf("%.80q occurs twice", name)
 		}
-		var value json.RawMessage
-		if err := d.Decode(&value); err != nil {
-			return nil, err
-		}
-		m[name] = value
-	}
-	if _, err := d.Token(); err != nil {
-		return nil, err
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return nil, errors.New("there is more text after the object")
+		m[string(name)] = value
 	}
 	return m, nil
 }
