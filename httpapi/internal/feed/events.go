@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -104,12 +105,10 @@ func restrictEvents(c *rest.Call, f *event.Filter) *problem.Problem {
 	return nil
 }
 
-// lastEventID returns the id of the last event that the caller has, "" if they have none.
+// lastEventID returns the id of the last event that the caller has, "" if they have none. A browser
+// sends the header when it connects again.
 func lastEventID(c *rest.Call) string {
-	if id := c.Request.Header.Get("Last-Event-ID"); id != "" { // a browser sends it when it connects again
-		return id
-	}
-	return c.Query.Get("after")
+	return cmp.Or(c.Request.Header.Get("Last-Event-ID"), c.Query.Get("after"))
 }
 
 // eventPosition returns where the caller wants to start.
@@ -141,17 +140,15 @@ func (a *API) eventPosition(c *rest.Call) (after fsm.EventID, err error) {
 // failEvents returns the error for a request for events that failed with err.
 func failEvents(err error) error {
 	if errors.Is(err, fsm.ErrEventsGone) {
-		return eventsGone()
+		return errEventsGone
 	}
 	return err
 }
 
-func eventsGone() *problem.Problem {
-	return &problem.Problem{
-		Code: fsm.ErrEventsGone.Code(), Message: "Some events after this one are no longer kept.",
-		Detail: "Start again without an id: first ask GET /events for new events, then GET /task for the tasks " +
-			"that have changed in the meantime.",
-	}
+var errEventsGone = &problem.Problem{
+	Code: fsm.ErrEventsGone.Code(), Message: "Some events after this one are no longer kept.",
+	Detail: "Start again without an id: first ask GET /events for new events, then GET /task for the tasks " +
+		"that have changed in the meantime.",
 }
 
 // This section sends events, which are the changes of tasks and workflows. An answer is a stream of
@@ -195,7 +192,7 @@ func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string
 	}
 	c.Header()["Cache-Control"] = []string{"no-store"}
 	out := c.Stream(contentType)
-	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
+	pulse, lastLine := func() string { return positionEvent(reached()) }, rest.ProblemEvent
 	if asLines {
 		pulse, lastLine = func() string { return "\n" }, rest.ProblemLine
 	}
@@ -210,7 +207,7 @@ func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string
 		events, end, err := next(ctx)
 		cancel()
 		if errors.Is(err, fsm.ErrEventsGone) { // a client that has no id yet would start again after the gap
-			_, _ = out.Write(lastLine(eventsGone())) // an error means that the client has gone
+			_, _ = out.Write(lastLine(errEventsGone)) // an error means that the client has gone
 			return
 		}
 		if err != nil || c.Request.Context().Err() != nil {
@@ -267,11 +264,6 @@ func positionEvent(id string) string {
 		return ":\n"
 	}
 	return "id: " + id + "\n\n"
-}
-
-// problemEvent returns a problem as a server-sent event of the type "error".
-func problemEvent(p *problem.Problem) []byte {
-	return slices.Concat([]byte("event: error\ndata: "), rest.ProblemLine(p), []byte("\n"))
 }
 
 // sendEventPage answers with the next events as soon as there are some, or with none after the time in

@@ -172,7 +172,7 @@ func (w *webhookChange) check() error {
 		return errors.New("url must be the http or https address to which to send events")
 	}
 	if len(w.Status) == 0 { // most people want to know when something has finished
-		w.Status = namesIn(tasks.Finished)
+		w.Status = strings.Split(tasks.NamesOf(tasks.Finished), ", ")
 	}
 	if err := w.Filter.Check(); err != nil {
 		return err
@@ -182,8 +182,6 @@ func (w *webhookChange) check() error {
 	}
 	return nil
 }
-
-func namesIn(statuses []fsm.Status) []string { return strings.Split(tasks.NamesOf(statuses), ", ") }
 
 // putWebhook is PUT /webhooks/:name.
 func (a *API) putWebhook(c *rest.Call) (any, error) {

@@ -92,11 +92,8 @@ func (c *Call) prepare(rt *Route) error {
 	if p := c.checkChange(rt); p != nil {
 		return p
 	}
-	if p := c.readQuery(rt); p != nil {
-		return p
-	}
-	if p := c.readCommon(); p != nil {
-		return p
+	if err := cmp.Or(c.readQuery(rt), c.readCommon()); err != nil {
+		return err
 	}
 	c.passes = c.lostLog()
 	if rt.CatchUp && !c.passes && c.Consistency != Stale {

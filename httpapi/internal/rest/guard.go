@@ -184,6 +184,11 @@ func ProblemLine(p *problem.Problem) []byte {
 	return append(jsonbuf.Text(b, "message", p.Message), "}\n"...)
 }
 
+// ProblemEvent returns a problem as a server-sent event of the type "error".
+func ProblemEvent(p *problem.Problem) []byte {
+	return []byte("event: error\ndata: " + string(ProblemLine(p)) + "\n")
+}
+
 // Await calls read with a context that ends after ?wait=, or when the token does. In the second case, it
 // returns context.Canceled. A task that waits lends its CPUs to other tasks.
 func Await[T any](c *Call, read func(context.Context) (*T, error)) (*T, error) {

@@ -70,21 +70,10 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 			Code: wire.CodeForbidden, Message: "This token has no rights to tasks.", Detail: access.HowToGetGrant,
 		}
 	}
-	allowed := false
-	switch needed {
-	case Anyone:
-		allowed = true
-	case TokenOrSubmit:
-		allowed = c.Caller.Submits || c.Claims != nil
-	case AnyToken:
-		allowed = c.Claims != nil || c.Caller == access.LocalAdmin
-	case TokenOrRead:
-		allowed = c.Claims != nil || c.Caller.May(auth.TasksRead)
-	default:
-		allowed = c.Caller.May(string(needed))
-	}
 	switch {
-	case allowed:
+	case needed.Allows(c.Caller), needed == AnyToken && c.Caller == access.LocalAdmin:
+		return nil
+	case c.Claims != nil && (needed == AnyToken || needed == TokenOrSubmit || needed == TokenOrRead):
 		return nil
 	case c.Claims == nil && c.Caller.Sub == "":
 		p := NeedsToken(needed)
@@ -223,16 +212,14 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	}
 	who := principal(c.anonymous(), claims.Sub, claims.Rights())
 	u := c.Server.Users.User(claims.Sub)
-	if !claims.FromCluster() && (u == nil || claims.Epoch == 0) { // other programs do not know about epochs
-		if u != nil {
-			c.User, who.Rights = u, append(who.Rights, access.RightsOf(u))
+	if claims.FromCluster() || u != nil && claims.Epoch != 0 { // other programs do not know about epochs
+		if u, err = c.currentUser(claims.Sub, func(u *fsm.User) bool { return u.Epoch == claims.Epoch }); err != nil {
+			return nil, nil, err
 		}
-		return claims, who, nil
 	}
-	if u, err = c.currentUser(claims.Sub, func(u *fsm.User) bool { return u.Epoch == claims.Epoch }); err != nil {
-		return nil, nil, err
+	if u != nil {
+		c.User, who.Rights = u, append(who.Rights, access.RightsOf(u))
 	}
-	c.User, who.Rights = u, append(who.Rights, access.RightsOf(u))
 	return claims, who, nil
 }
 
@@ -307,19 +294,19 @@ func (c *Call) WithActor(ctx context.Context) context.Context {
 // HasLevel reports whether the cluster has reached a level.
 func (s *Server) HasLevel(level uint32) bool { return s.Level == nil || s.Level() >= level }
 
-// Allows reports whether anonymous callers have a permission.
-func (needed Permission) Allows(anonymous *auth.Principal) bool {
+// Allows reports whether a caller has a permission through their rights. Some also come with any token: see Authorize.
+func (needed Permission) Allows(caller *auth.Principal) bool {
 	switch needed {
 	case Public, Anyone:
 		return true
 	case TokenOrSubmit:
-		return anonymous.Submits
+		return caller.Submits
 	case AnyToken:
 		return false
 	case TokenOrRead:
-		return anonymous.May(auth.TasksRead)
+		return caller.May(auth.TasksRead)
 	}
-	return anonymous.May(string(needed))
+	return caller.May(string(needed))
 }
 
 // LocalPrefix is the beginning of all tokens that only one node accepts, and only from programs

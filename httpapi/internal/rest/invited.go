@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -18,13 +19,7 @@ import (
 func (c *Call) prepareAsInvited(rt *Route) error {
 	c.Caller, c.passes = access.Nobody, rt.Pattern != "" && !isProbe(rt.Pattern)
 	c.Task, _ = c.Server.TaskOf(Bearer(c.Request))
-	if p := c.readQuery(rt); p != nil {
-		return p
-	}
-	if p := c.readCommon(); p != nil {
-		return p
-	}
-	return nil
+	return cmp.Or(c.readQuery(rt), c.readCommon())
 }
 
 // metricsPath is the route whose answer an invited node makes itself, although another node checks the caller.

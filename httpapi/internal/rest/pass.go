@@ -373,9 +373,7 @@ func (p *passing) relayStream(answer *http.Response) error {
 	}
 	contentType := answer.Header.Get("Content-Type")
 	if p.route.Streams && contentType == TypeEvents[0] {
-		out.SetLastLine(func(why *problem.Problem) []byte {
-			return []byte("event: error\ndata: " + string(ProblemLine(why)) + "\n")
-		})
+		out.SetLastLine(ProblemEvent)
 	} else if p.route.Streams || p.route.Reads {
 		out.SetLastLine(ProblemLine)
 	}

@@ -49,13 +49,11 @@ const cacheBuster = "_"
 // readQuery reads the query parameters and refuses unknown ones, because a filter with a typo would
 // match everything. Public routes have no parameters, and ignore those that health checks and
 // browsers add.
-func (c *Call) readQuery(rt *Route) *problem.Problem {
+func (c *Call) readQuery(rt *Route) error {
 	if c.Request.URL.RawQuery == "" || rt.Needs == Public {
 		return nil
 	}
-	bad := func(format string, args ...any) *problem.Problem {
-		return problem.Newf(wire.CodeBadRequest, format, args...)
-	}
+	bad := func(format string, args ...any) error { return problem.Newf(wire.CodeBadRequest, format, args...) }
 	query, err := url.ParseQuery(c.Request.URL.RawQuery)
 	if err != nil {
 		return bad("cannot read the query parameters: %v", err)
@@ -92,7 +90,7 @@ func (rt *Route) queryParams() string {
 }
 
 // readCommon reads the query parameters that many routes have.
-func (c *Call) readCommon() *problem.Problem {
+func (c *Call) readCommon() error {
 	if text := c.Query.Get("wait"); text != "" {
 		var ok bool
 		if c.Wait, ok = ParseDuration(text); !ok || c.Wait < 0 || c.Wait > maxWait {
@@ -285,7 +283,7 @@ func (c *Call) readLargeBody(first []byte, limit int64) ([]byte, *problem.Proble
 		return nil, c.cannotStore(err)
 	}
 	incoming := &bodyFile{api: c.Server, file: file}
-	defer incoming.release()
+	defer func() { c.Server.bodyFiles.Add(-incoming.size) }()
 	rest := &io.LimitedReader{R: c.Request.Body, N: limit + 1 - int64(len(first))}
 	size, err := io.Copy(incoming, io.MultiReader(bytes.NewReader(first), rest))
 	switch {
@@ -334,8 +332,6 @@ func (f *bodyFile) Write(b []byte) (int, error) {
 	}
 	return written, err
 }
-
-func (f *bodyFile) release() { f.api.bodyFiles.Add(-f.size) }
 
 // cannotStore returns the problem for a large body that this node could not store.
 func (c *Call) cannotStore(err error) *problem.Problem {
