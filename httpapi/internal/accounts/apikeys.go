@@ -96,8 +96,8 @@ func (a *API) addAPIKey(c *rest.Call) (any, error) {
 	if u == nil {
 		return nil, problem.New(wire.CodeNotFound, fmt.Sprintf("There is no user %.64q. GET /users lists the users.", name))
 	}
-	if p := mayGrant(c, u, &fsm.UserPut{}); p != nil {
-		return nil, p
+	if err := mayGrant(c, u, &fsm.UserPut{}); err != nil {
+		return nil, err
 	}
 	key, p := request.record(u, c.Server.Now())
 	if p != nil {
@@ -235,8 +235,8 @@ func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p := mayGrant(c, u, &fsm.UserPut{}); p != nil && !isOwn {
-		return nil, p
+	if err := mayGrant(c, u, &fsm.UserPut{}); err != nil && !isOwn {
+		return nil, err
 	}
 	key := u.KeyNamed(name)
 	if key == nil {

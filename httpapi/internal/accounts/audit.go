@@ -13,7 +13,6 @@ import (
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
-	"pytasks/taskpacks/forms"
 )
 
 // Audit is the audit log.
@@ -59,12 +58,8 @@ func readAuditFilter(c *rest.Call) (f auditFilter, err error) {
 			return f, rest.ErrNotPast("since")
 		}
 	}
-	if text := c.Query.Get("changes"); text != "" {
-		if f.changes, err = forms.Bool(text); err != nil {
-			return f, errors.New("changes must be true or false")
-		}
-	}
-	return f, nil
+	f.changes, err = c.QueryFlag("changes")
+	return f, err
 }
 
 // audit is GET /audit. It answers with one JSON object per line, oldest first: those after the log

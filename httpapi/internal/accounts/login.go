@@ -36,18 +36,14 @@ func (a *API) token(c *rest.Call) (any, error) {
 	if p != nil {
 		return nil, p
 	}
-	token, p := sign(c, &auth.Claims{
+	return sign(c, &auth.Claims{
 		Sub: u.Name, Epoch: u.Epoch, LoggedIn: jwt.NewNumericDate(c.Server.Now()),
 		Scopes: u.Scopes, Allowed: u.AllowedTasks,
 	})
-	if p != nil {
-		return nil, p
-	}
-	return token, nil
 }
 
 // sign returns a token with these claims.
-func sign(c *rest.Call, claims *auth.Claims) (wire.Token, *problem.Problem) {
+func sign(c *rest.Call, claims *auth.Claims) (wire.Token, error) {
 	token, err := c.KeySet().Sign(claims, c.Server.Now(), c.Server.TokenTTL)
 	switch {
 	case errors.Is(err, auth.ErrNoKeys):
@@ -55,7 +51,7 @@ func sign(c *rest.Call, claims *auth.Claims) (wire.Token, *problem.Problem) {
 	case errors.Is(err, auth.ErrCannotSign):
 		return wire.Token{}, problem.Forbidden(err.Error())
 	case err != nil:
-		return wire.Token{}, &problem.Problem{Err: err}
+		return wire.Token{}, err
 	}
 	if c.Caller == access.LocalAdmin {
 		token = rest.LocalPrefix + token
@@ -182,8 +178,8 @@ func (a *API) makeLoginCode(c *rest.Call) (any, error) {
 			return nil, problem.BadRequest("lifetime must be a length of time up to 1h, such as 10m")
 		}
 	}
-	if _, p := renewedToken(c); p != nil {
-		return nil, p
+	if _, err := renewedToken(c); err != nil {
+		return nil, err
 	}
 	now := c.Server.Now()
 	code := a.codes.add(loginCode{c.Caller, c.Claims, now.Add(lifetime)}, now)
@@ -225,16 +221,12 @@ func (a *API) renew(c *rest.Call) (any, error) {
 	} else if p := c.Authorize(rest.AnyToken); p != nil {
 		return nil, p
 	}
-	token, p := renewedToken(c)
-	if p != nil {
-		return nil, p
-	}
-	return token, nil
+	return renewedToken(c)
 }
 
 // renewedToken returns a new token with the same permissions as the caller's. The LocalToken counts
 // as a login, because only the user who runs the node can read it.
-func renewedToken(c *rest.Call) (wire.Token, *problem.Problem) {
+func renewedToken(c *rest.Call) (wire.Token, error) {
 	now := c.Server.Now()
 	old := c.Claims
 	switch {
@@ -287,8 +279,7 @@ func (a *API) whoami(c *rest.Call) (any, error) {
 		v.ExpiresAt = new(c.Claims.Expires.UTC())
 	}
 	if until := renewUntil(c); !until.IsZero() {
-		until = until.UTC()
-		v.RenewUntil = &until
+		v.RenewUntil = new(until.UTC())
 	}
 	if who != access.Nobody {
 		v.Node = a.Cluster.Status().Node

@@ -73,12 +73,12 @@ func (a *API) putUser(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	put, p := change.command(old)
-	if p == nil {
-		p = mayGrant(c, old, put)
+	put, err := change.command(old)
+	if err == nil {
+		err = mayGrant(c, old, put)
 	}
-	if p != nil {
-		return nil, p
+	if err != nil {
+		return nil, err
 	}
 	if change.Password != nil {
 		if put.PasswordHash, err = c.Server.Hasher.Hash(ctx, *change.Password); err != nil {
@@ -100,7 +100,7 @@ func (a *API) putUser(c *rest.Call) (any, error) {
 
 // command checks a change and returns its command, without the hash of the password. old is nil if
 // the user does not exist yet.
-func (u *userChange) command(old *fsm.User) (*fsm.UserPut, *problem.Problem) {
+func (u *userChange) command(old *fsm.User) (*fsm.UserPut, error) {
 	var faults []string
 	if !fsm.ValidUserName(u.Name) {
 		faults = append(faults, "name must have 1 to 64 letters, digits, or any of . _ - @")
@@ -155,7 +155,7 @@ func withoutDuplicates(list []string) (unique []string) {
 // mayGrant returns nil if the caller may change the user old, otherwise the reason. A caller with
 // users:write can grant only rights that they have themselves. They cannot change users who have
 // more rights, because anyone who sets a user's password can log in as that user.
-func mayGrant(c *rest.Call, old *fsm.User, put *fsm.UserPut) *problem.Problem {
+func mayGrant(c *rest.Call, old *fsm.User, put *fsm.UserPut) error {
 	scopes := slices.Concat(old.GetScopes(), put.Scopes)
 	if put.Restore { // the new user may read and cancel the tasks of the removed one
 		scopes = append(scopes, auth.TasksRead, auth.TasksWrite)
@@ -176,10 +176,7 @@ func (a *API) mayChange(c *rest.Call, ctx context.Context, name string) error {
 	if u == nil {
 		return noSuchUser(c)
 	}
-	if p := mayGrant(c, u, &fsm.UserPut{}); p != nil {
-		return p
-	}
-	return nil
+	return mayGrant(c, u, &fsm.UserPut{})
 }
 
 // removeUser is DELETE /users/:name.
@@ -196,12 +193,10 @@ func (a *API) removeUser(c *rest.Call) (any, error) {
 }
 
 func failUser(c *rest.Call, err error) error {
-	switch code := problem.CodeOf(err); code {
-	case wire.CodeNotFound:
+	if problem.CodeOf(err) == wire.CodeNotFound {
 		return noSuchUser(c)
-	default:
-		return problem.OfChange(err, "Ask GET /users, or try again.")
 	}
+	return problem.OfChange(err, "Ask GET /users, or try again.")
 }
 
 // passwordChange has a name of its own, because errors about the body mention it.
