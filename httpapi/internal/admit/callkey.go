@@ -61,11 +61,9 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 		c.Options.Key = key[:]
 	}
 	switch {
-	case r.isOpen == nil:
-		n.Cache = c.ForArgs(r.Args)
-	case s.rules.hasLevel3():
+	case r.isStep() && s.rules.hasLevel3():
 		r.stepCache = c
-	case r.hasEach || hasRefs(r.Args):
+	case r.isStep() && (r.hasEach || hasRefs(r.Args)):
 		s.Warn("steps of " + spec.Name + " with each or with references do not use the cache " +
 			"until the upgrade of the cluster is complete")
 	default:

@@ -46,7 +46,7 @@ func (s *Submitter) setFolder(ctx context.Context, r *Request, n *fsm.NewTask, s
 		text, _ := rawjson.Text(value)
 		id, ok := (&taskpacks.File{Digest: string(text)}).SHA256()
 		if n.Folder = id[:]; !ok {
-			return refuseFolder(value, "the 64 hexadecimal digits of a version from PUT /folders/{version}")
+			return refuseValue("folder", value, "the 64 hexadecimal digits of a version from PUT /folders/{version}")
 		}
 	}
 	switch p := s.rules.CheckFolderLevel(ctx); {
@@ -55,7 +55,7 @@ func (s *Submitter) setFolder(ctx context.Context, r *Request, n *fsm.NewTask, s
 	case r.Repeats != nil && r.Repeats.Owner != s.Caller.Sub:
 		return problem.Forbidden("This task has a folder of another user, so only that user can run it again.")
 	case !spec.Settings && !spec.RunsCode:
-		return refuseFolder(value, "absent, because "+spec.Name+" belongs to an installed pack. Only the tasks of "+
+		return refuseValue("folder", value, "absent, because "+spec.Name+" belongs to an installed pack. Only the tasks of "+
 			"scripts, pools and pytasks exec can have a folder")
 	case spec.RunsCode || s.isOwnRelease(spec.Name, n.Release):
 		return nil
@@ -63,8 +63,9 @@ func (s *Submitter) setFolder(ctx context.Context, r *Request, n *fsm.NewTask, s
 	return s.needPacksWrite("This call of " + spec.Name + " has a folder")
 }
 
-func refuseFolder(value []byte, want string) *problem.Problem {
+// refuseValue returns the problem of a task with one invalid option: see optionParser.refuse.
+func refuseValue(option string, value []byte, want string) *problem.Problem {
 	var p optionParser
-	p.refuse("folder", value, want)
+	p.refuse(option, value, want)
 	return &problem.Problem{Code: wire.CodeInvalid, Message: p.faults[0].Message, Faults: p.faults}
 }

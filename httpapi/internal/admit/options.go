@@ -300,11 +300,8 @@ func (p *optionParser) resources(r *Request, defaults *taskpacks.Resources) *fsm
 	if !ok {
 		p.refuse("gpu", gpus, forms.GPUForms)
 	}
-	if (cpu == 0 || cpu == 1000) && memory == 0 && wantedGPUs == 0 {
+	if cpu = cmp.Or(cpu, 1000); cpu == 1000 && memory == 0 && wantedGPUs == 0 {
 		return nil
-	}
-	if cpu == 0 {
-		cpu = 1000
 	}
 	return &fsm.Resources{CpuMilli: uint32(cpu), Memory: memory, Gpus: uint32(gpu), GpuShare: uint32(share)}
 }

@@ -27,9 +27,7 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 	case !jsonbuf.IsSet(value) || string(value) == "false":
 		return nil
 	case string(value) != "true" || n.Run == "" || !spec.RunsCode || n.Cache != nil:
-		var p optionParser
-		p.refuse("program", value, "false, or true for a command with run and without cache")
-		return &problem.Problem{Code: wire.CodeInvalid, Message: p.faults[0].Message, Faults: p.faults}
+		return refuseValue("program", value, "false, or true for a command with run and without cache")
 	}
 	if s.Task != nil {
 		return problem.Forbidden("A running task cannot submit a program. Run it directly.")

@@ -446,8 +446,7 @@ func (s *Submitter) NewBatch(
 		request.earlier = tasks
 		if p := s.NewTask(ctx, &request, &records[i]); p != nil {
 			if p.Err != nil { // no fault of this task: the others would wait for the cluster in vain, too
-				refused = []batchProblem{{i, p}}
-				break
+				return nil, p
 			}
 			if refused = append(refused, batchProblem{i, p}); len(refused) == maxFaults {
 				break
@@ -529,9 +528,6 @@ type batchFault struct {
 // of all of them.
 func refuseBatch(refused []batchProblem) *problem.Problem {
 	first := refused[0]
-	if first.Err != nil {
-		return first.Problem
-	}
 	message := first.Message
 	if first.Field != "" {
 		message = first.Message + ": " + first.Text

@@ -125,7 +125,7 @@ func (s *Submitter) setOnAbort(ctx context.Context, r *Request, n *fsm.NewTask, 
 	}
 	// Whoever may run a type may run the handler that its author chose, unless that would let them send code.
 	if name != spec.OnAbort || handler.RunsCode && !spec.RunsCode {
-		if _, _, p := s.SpecOf(ctx, name, releaseOption(n.Release)); p != nil {
+		if _, _, p := s.SpecOf(ctx, name, ReleaseOption(n.Release)); p != nil {
 			return p
 		}
 	}
@@ -144,8 +144,8 @@ func (s *Submitter) setOnAbort(ctx context.Context, r *Request, n *fsm.NewTask, 
 	return nil
 }
 
-// releaseOption returns the value of the option release for a release, or nil for that of a compiled pack.
-func releaseOption(release string) []byte {
+// ReleaseOption returns the value of the option release for a release, or nil for that of a compiled pack.
+func ReleaseOption(release string) []byte {
 	if release == "" {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"slices"
@@ -144,10 +145,7 @@ func (r *rerun) hasChanged(t *fsm.Task) bool {
 // newestRelease returns the release on which a task would run now.
 func (r *rerun) newestRelease(t *fsm.Task) string {
 	if taskpacks.IsScript(t.Release) {
-		if newer := r.flows.NewerScript(t); newer != "" {
-			return newer
-		}
-		return t.Release
+		return cmp.Or(r.flows.NewerScript(t), t.Release)
 	}
 	_, release, _ := r.flows.Catalog.Spec(t.Type)
 	return release

@@ -9,7 +9,6 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
@@ -307,11 +306,7 @@ func (a *API) runSchedule(c *rest.Call) (any, error) {
 	// fewer rights.
 	by := a.Rules.For(&c.Sender)
 	for _, n := range fire.NewTasks() {
-		var release []byte
-		if n.Release != "" {
-			release = jsonbuf.Quoted(n.Release)
-		}
-		if _, _, p := by.SpecOf(c.Request.Context(), n.Type, release); p != nil {
+		if _, _, p := by.SpecOf(c.Request.Context(), n.Type, admit.ReleaseOption(n.Release)); p != nil {
 			return nil, p
 		}
 	}
