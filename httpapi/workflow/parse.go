@@ -1,10 +1,10 @@
 package workflow
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -167,7 +167,7 @@ func (p *parser) step(object []byte) {
 	text, _ := rawjson.Text(name)
 	isUsed := func(other *Step) bool { return other.Name == string(text) }
 	switch {
-	case !validName(text):
+	case !stepName.Match(text):
 		s.Name = label
 		p.refuse(label, "name", name, fmt.Sprintf("a string of 1 to %d characters of A-Z a-z 0-9 . _ : -", maxName))
 	case slices.ContainsFunc(p.Steps, isUsed):
@@ -188,18 +188,12 @@ func (p *parser) step(object []byte) {
 // OwnFields are the fields that only steps have, apart from the name.
 var OwnFields = []string{"after", "each", "if", "on_failure"}
 
-var null = []byte("null")
-
 // set stores the value of a field that only steps have. isOwn is false for all other fields. The error
 // says what the value must be.
 func (s *Step) set(field string, value []byte) (isOwn bool, err error) {
-	if isOwn = slices.Contains(OwnFields, field); !isOwn {
-		return false, nil
-	}
-	if bytes.Equal(value, null) { // the same as leaving it out
+	if string(value) == "null" { // the same as leaving it out
 		value = nil
 	}
-	text, isText := rawjson.Text(value)
 	switch field {
 	case "after":
 		s.after = nil
@@ -219,10 +213,13 @@ func (s *Step) set(field string, value []byte) (isOwn bool, err error) {
 	case "if":
 		s.If = value
 	case "on_failure":
+		text, _ := rawjson.Text(value)
 		s.ContinueOnFailure = string(text) == "continue"
-		if value != nil && (!isText || !s.ContinueOnFailure && string(text) != "stop") {
+		if value != nil && !s.ContinueOnFailure && string(text) != "stop" {
 			return true, errors.New(`"stop" or "continue"`)
 		}
+	default:
+		return false, nil
 	}
 	return true, nil
 }
@@ -237,11 +234,7 @@ func (s *Step) option(name string) (value []byte) {
 	return value
 }
 
-func validName(name []byte) bool {
-	return 0 < len(name) && len(name) <= maxName && !slices.ContainsFunc(name, func(c byte) bool {
-		return !('0' <= c && c <= '9' || 'a' <= c|0x20 && c|0x20 <= 'z' || c == '.' || c == '_' || c == ':' || c == '-')
-	})
-}
+var stepName = regexp.MustCompile(fmt.Sprintf(`^[A-Za-z0-9._:-]{1,%d}$`, maxName))
 
 // connect finds out which steps each step waits for.
 func (p *parser) connect() {

@@ -51,11 +51,10 @@ type Config struct {
 
 // Driver moves workflows forward while this node leads.
 type Driver struct {
-	cfg     Config
-	results results.Reader
-	wake    chan struct{} // capacity 1
-	wg      sync.WaitGroup
-	memory  *semaphore.Weighted // for the results that steps need to start, in bytes
+	cfg    Config
+	wake   chan struct{} // capacity 1
+	wg     sync.WaitGroup
+	memory *semaphore.Weighted // for the results that steps need to start, in bytes
 
 	mu       sync.Mutex
 	changed  map[fsm.Key]bool      // workflows that Run must look at; guarded by mu
@@ -70,8 +69,7 @@ func New(cfg Config) *Driver {
 		cfg.MaxAheadOf = func(*fsm.Task) int { return cfg.MaxAhead() }
 	}
 	return &Driver{
-		cfg: cfg, results: results.Reader{State: cfg.State, Blobs: cfg.Blobs}, wake: make(chan struct{}, 1),
-		memory:  semaphore.NewWeighted(2 * maxInput),
+		cfg: cfg, wake: make(chan struct{}, 1), memory: semaphore.NewWeighted(2 * maxInput),
 		changed: map[fsm.Key]bool{}, working: map[fsm.Key]bool{},
 		growing: map[stepKey]*fsm.Task{}, problems: map[fsm.Key]error{},
 	}
@@ -101,9 +99,6 @@ func (d *Driver) Run(ctx context.Context) error {
 
 // look makes Run look at workflows. mu is held.
 func (d *Driver) look(keys ...fsm.Key) {
-	if len(keys) == 0 {
-		return
-	}
 	for _, k := range keys {
 		d.changed[k] = true
 	}
@@ -397,9 +392,7 @@ func (d *Driver) holds(ctx context.Context, limit int, w *fsm.Workflow, c *refs.
 
 // within returns a reader that loads only results of at most limit bytes.
 func (d *Driver) within(limit int) *results.Reader {
-	r := d.results
-	r.MaxBlob = int64(limit)
-	return &r
+	return &results.Reader{State: d.cfg.State, Blobs: d.cfg.Blobs, MaxBlob: int64(limit)}
 }
 
 // setProblem records why a step cannot start yet, or that it can.

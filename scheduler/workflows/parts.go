@@ -214,10 +214,9 @@ func (p *newParts) next(ctx context.Context, room int) (*fsm.StepRun, error) {
 		inline < maxNewBytes && blobs < maxNewBlobs {
 		i := run.Until
 		run.Until++
-		if done, err := p.isDone(i); done || err != nil {
-			if err != nil {
-				return nil, err
-			}
+		if done, err := p.isDone(i); err != nil {
+			return nil, err
+		} else if done {
 			continue
 		}
 		args, err := p.argsOf(int(i))
