@@ -64,9 +64,8 @@ func requiredPython(dir string, m *taskpacks.Manifest) string {
 		return m.Application.RequiresPython
 	}
 	if m.Script != "" {
-		if header, err := readMetadata(filepath.Join(dir, filepath.FromSlash(m.Script)), false); err == nil {
-			return header.RequiresPython
-		}
+		header, _ := readMetadata(filepath.Join(dir, filepath.FromSlash(m.Script)), false) // applyMetadata reports the error
+		return header.RequiresPython
 	}
 	return ""
 }

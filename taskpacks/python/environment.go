@@ -50,10 +50,9 @@ type environment struct {
 // programs returns the folder to put on the PATH.
 func (e environment) programs() string { return filepath.Join(cmp.Or(e.outside.path, e.path), "bin") }
 
+// release does nothing for the zero value.
 func (e environment) release() {
-	if e.lock != nil {
-		e.lock.Close()
-	}
+	e.lock.Close()
 	e.outside.remove()
 }
 

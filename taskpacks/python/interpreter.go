@@ -399,9 +399,7 @@ func (f *callerFlags) warnings(version string, env []string) []string {
 		return nil
 	}
 	algorithm := "siphash13"
-	if slices.ContainsFunc([]string{"3.8.", "3.9.", "3.10."}, func(old string) bool {
-		return strings.HasPrefix(version, old)
-	}) {
+	if numberOf(minorOf(version)) < 11 {
 		algorithm = "siphash24"
 	}
 	switch {

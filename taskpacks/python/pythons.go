@@ -80,13 +80,8 @@ func (o *Options) choosePython(ctx context.Context, s *shipment) (interpreter, e
 		err := s.choosePython(ctx)
 		return s.base, err
 	}
-	who, versions := cmp.Or(o.Manifest.Script, "the project"), ""
-	if app := o.Manifest.Application; app != nil {
-		versions = app.RequiresPython
-	} else if o.Manifest.Script != "" {
-		m, _ := readMetadata(filepath.Join(o.Dir, o.Manifest.Script), false) // applyMetadata reports the error
-		versions = m.RequiresPython
-	} else {
+	who, versions := cmp.Or(o.Manifest.Script, "the project"), requiredPython(o.Dir, o.Manifest)
+	if o.Manifest.Application == nil && o.Manifest.Script == "" {
 		versions = project.RequiresPython(o.Dir)
 	}
 	base, err := o.findMatching(ctx, versions)

@@ -278,19 +278,14 @@ func writePublic(file string, text []byte) error {
 	return errors.Join(os.WriteFile(file, text, 0o644), os.Chmod(file, 0o644))
 }
 
+var installerVariable = regexp.MustCompile(`(?s)^(PATH|LANG|CC|CXX|SSL_CERT_FILE|SSL_CERT_DIR|SSL_CLIENT_CERT|` +
+	`REQUESTS_CA_BUNDLE|CURL_CA_BUNDLE|GIT_SSL_CAINFO|GIT_SSL_CAPATH|XDG_CONFIG_DIRS|.*_PROXY|(PIP|UV|LC)_.*)$`)
+
 // installerEnv returns the variables that installers need. The others may contain secrets.
 func installerEnv(all []string) (env []string) {
 	for _, variable := range all {
 		name, _, _ := strings.Cut(variable, "=")
-		name = strings.ToUpper(name)
-		switch name {
-		case "PATH", "LANG", "CC", "CXX", "SSL_CERT_FILE", "SSL_CERT_DIR", "SSL_CLIENT_CERT", "REQUESTS_CA_BUNDLE",
-			"CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH", "XDG_CONFIG_DIRS":
-			env = append(env, variable)
-			continue
-		}
-		if strings.HasSuffix(name, "_PROXY") || strings.HasPrefix(name, "PIP_") || strings.HasPrefix(name, "UV_") ||
-			strings.HasPrefix(name, "LC_") {
+		if installerVariable.MatchString(strings.ToUpper(name)) {
 			env = append(env, variable)
 		}
 	}

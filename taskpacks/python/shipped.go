@@ -23,6 +23,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/pep440"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/python/internal/published"
@@ -385,11 +386,7 @@ func (s *shipment) findBroken(ctx context.Context, env string, broken map[string
 // warnings says how the environment differs from the caller's.
 func (s *shipment) warnings() (texts []string) {
 	list := func(names []string) string {
-		const most = 5
-		if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) > most {
-			return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-		}
-		return strings.Join(names, ", ")
+		return project.SomeOf(slices.Compact(slices.Sorted(slices.Values(names))))
 	}
 	if minorOf(s.base.Version) != minorOf(s.sent.Python.Version) {
 		texts = append(texts, fmt.Sprintf("tasks run with Python %s, because the node cannot run your %s%s",

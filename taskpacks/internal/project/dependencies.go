@@ -126,7 +126,7 @@ func (p *project) addDependencies() error {
 func (d *dependencies) reportUnread() {
 	if d.file.Groups != nil && d.file.about().Dependencies == nil {
 		d.warn("no packages are installed, because %s has only dependency groups (%s); name those that tasks need "+
-			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(d.file.Groups))))
+			"with --groups", pyprojectFile, SomeOf(slices.Sorted(maps.Keys(d.file.Groups))))
 	}
 	var found []string
 	for _, f := range d.files {
@@ -138,7 +138,7 @@ func (d *dependencies) reportUnread() {
 	}
 	if found != nil {
 		d.warn("no packages are installed, because pytasks has not read %s; name a requirements file with "+
-			"--requirements, or list the dependencies in pyproject.toml", someOf(found))
+			"--requirements, or list the dependencies in pyproject.toml", SomeOf(found))
 	}
 }
 

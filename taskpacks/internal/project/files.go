@@ -121,12 +121,7 @@ func (t *tree) addFolder(f folder) error {
 		}
 	}
 	f.above = append(slices.Clip(f.above), f.real)
-	for _, e := range entries {
-		if err := t.addEntry(&f, e); err != nil {
-			return err
-		}
-	}
-	return nil
+	return each(entries, func(e fs.DirEntry) error { return t.addEntry(&f, e) })
 }
 
 func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
@@ -266,14 +261,14 @@ func (t *tree) warn(format string, args ...any) {
 func (t *tree) allWarnings() (all []string) {
 	for reason, names := range t.reported {
 		if names != nil {
-			all = append(all, fmt.Sprintf(reasons[reason], someOf(names)))
+			all = append(all, fmt.Sprintf(reasons[reason], SomeOf(names)))
 		}
 	}
 	return append(all, t.warnings...)
 }
 
-// someOf lists the first few names.
-func someOf(names []string) string {
+// SomeOf lists the first few names.
+func SomeOf(names []string) string {
 	if len(names) <= maxNamed {
 		return strings.Join(names, ", ")
 	}

@@ -64,7 +64,7 @@ func (p *project) findManage() (string, error) {
 		}
 		if len(found) > 1 {
 			return "", fmt.Errorf("the folder has several Django projects (%s); install the folder of one, or set "+
-				"path = [%q] under [tool.pytasks]", someOf(found), path.Dir(found[0]))
+				"path = [%q] under [tool.pytasks]", SomeOf(found), path.Dir(found[0]))
 		}
 		if len(found) == 1 {
 			return found[0], nil
@@ -149,7 +149,7 @@ func (p *project) findCelery() {
 	if len(apps) == 1 && isMoved {
 		p.app.Celery = apps[0]
 	} else if len(apps) > 0 {
-		p.warn("Celery's tasks are left out; to install them, pass --celery with the app: %s", someOf(apps))
+		p.warn("Celery's tasks are left out; to install them, pass --celery with the app: %s", SomeOf(apps))
 	}
 }
 

@@ -182,6 +182,9 @@ var (
 	declares = regexp.MustCompile(`(?s)\[tool\.pytasks\].*\n\s*(application|celery|django|modules)\s*=`)
 )
 
+// commonKeys are the keys under [tool.pytasks] that do not make a project an application.
+var commonKeys = []string{"exact", "environment", "folder", "data", "exclude-packages"}
+
 // IsApplication reports whether a folder is an application. pytasks/_source/application.py has the same rule, of which the
 // first part that applies decides:
 //
@@ -193,7 +196,8 @@ var (
 //
 // declared is true if the second part has decided.
 func IsApplication(dir string) (is, declared bool, err error) {
-	if otherKind.Match(readManifest(dir)) {
+	manifest, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile))
+	if otherKind.Match(textfile.DecodeASCII(manifest)) {
 		return false, false, nil
 	}
 	file, text, err := readPyproject(dir)
@@ -207,18 +211,11 @@ func IsApplication(dir string) (is, declared bool, err error) {
 	if options["application"] != nil || options["celery"] != nil || options["django"] != nil || options["modules"] != nil {
 		return options["application"] != false, true, nil
 	}
-	delete(options, "exact")
-	delete(options, "environment")
-	delete(options, "folder")
-	delete(options, "data")
-	delete(options, "exclude-packages")
+	for _, key := range commonKeys {
+		delete(options, key)
+	}
 	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
 	return isProject && !isPlainPack(dir), false, nil
-}
-
-func readManifest(dir string) []byte {
-	text, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile))
-	return textfile.DecodeASCII(text)
 }
 
 // WantsLocal reports whether the pyproject.toml in a folder has environment = "local".
@@ -235,11 +232,11 @@ func IgnoredOptions(dir string) (warnings []string) {
 	}
 	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
-	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder", "data", "exclude-packages"} {
+	for _, key := range append([]string{"indexes", "lock"}, commonKeys...) {
 		delete(file.Tool.Pytasks, key) // it counts in all packs
 	}
 	if len(file.Tool.Pytasks) > 0 {
-		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
+		names := SomeOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
 		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
 	}
 	if IgnoresDependencies(dir) {
@@ -281,7 +278,6 @@ func hasManage(dir string) bool {
 		if !e.IsDir() {
 			return e.Name() == manageFile
 		}
-		_, err := os.Lstat(filepath.Join(dir, e.Name(), manageFile))
-		return err == nil && !isOtherCode(e.Name())
+		return exists(filepath.Join(dir, e.Name(), manageFile)) && !isOtherCode(e.Name())
 	})
 }

@@ -244,7 +244,7 @@ func (d *dependencies) checkIndexes(lock lockFile) error {
 	}
 	return fmt.Errorf("the project may take %s from an index of its own, and nodes could install other packages with "+
 		"these names; %s, or, if the nodes' own index or the folder wheels has the right packages, set indexes = false "+
-		"under [tool.pytasks]", someOf(private), d.indexAdvice)
+		"under [tool.pytasks]", SomeOf(private), d.indexAdvice)
 }
 
 const (

@@ -11,12 +11,13 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"time"
+
+	"pytasks/taskpacks/internal/scratch"
 )
 
 // Store has folders by key. It is safe for concurrent use.
@@ -98,16 +99,9 @@ func (l *Lease) once(ctx context.Context, dir string, fill func() (any, error)) 
 
 func empty(dir string) error { return errors.Join(remove(dir), os.Mkdir(dir, 0o755)) }
 
+// remove also works if a task has changed the modes, which it can without root.
 func remove(dir string) error {
-	if os.RemoveAll(dir) != nil { // without root, a task can change the modes
-		_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			if err == nil && d.IsDir() {
-				return os.Chmod(path, 0o700)
-			}
-			return nil
-		})
-	}
-	return errors.Join(os.RemoveAll(dir+sumSuffix), os.RemoveAll(dir))
+	return errors.Join(os.RemoveAll(dir+sumSuffix), scratch.RemoveAll(dir))
 }
 
 func (l *Lease) hold(dir string) *tree {
