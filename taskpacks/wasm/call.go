@@ -49,7 +49,7 @@ func (h *Host) call(parent context.Context, t *task, args []byte) (json.RawMessa
 	if err != nil {
 		return nil, err
 	}
-	files := newFolder(dir, stop)
+	files := &folder{FS: sysfs.DirFS(dir), open: map[*file]struct{}{}, stop: stop}
 	defer func() { h.returnFolder(dir, files.used) }()
 	defer files.close()
 	if c.memory, err = newMemory(t.memory); err != nil {

@@ -7,7 +7,6 @@ import (
 	"os"
 
 	"github.com/tetratelabs/wazero/experimental/sys"
-	"github.com/tetratelabs/wazero/experimental/sysfs"
 
 	"pytasks/taskpacks"
 )
@@ -27,10 +26,6 @@ type folder struct {
 	used    bool // it may contain files
 	written int64
 	stop    func(error) // ends the call
-}
-
-func newFolder(dir string, stop func(error)) *folder {
-	return &folder{FS: sysfs.DirFS(dir), open: map[*file]struct{}{}, stop: stop}
 }
 
 // takeFolder returns an empty folder for a call.

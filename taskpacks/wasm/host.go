@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/tetratelabs/wazero"
+	"github.com/tetratelabs/wazero/api"
 	"github.com/tetratelabs/wazero/imports/wasi_snapshot_preview1"
 
 	"pytasks/taskpacks"
@@ -58,8 +59,8 @@ type Host struct {
 	log     *slog.Logger
 	runtime wazero.Runtime
 	cache   *cache
-	env     []string        // see SetEnv
-	wasi    map[string]bool // the functions that modules may import, by name
+	env     []string                          // see SetEnv
+	wasi    map[string]api.FunctionDefinition // the functions that modules may import, by name
 
 	compiling sync.Mutex // held while compiling, so that only one module is compiled at a time
 
@@ -83,10 +84,7 @@ func New(cfg Config) (*Host, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("wasm: make scratch folder: %w", err)
 	}
-	h := &Host{
-		cfg: cfg, log: cfg.Logger.With("component", "wasm"),
-		wasi: map[string]bool{}, calls: map[*call]struct{}{},
-	}
+	h := &Host{cfg: cfg, log: cfg.Logger.With("component", "wasm"), calls: map[*call]struct{}{}}
 	h.cache = openCache(cfg.Cache, h.log)
 
 	// The runtime has no memory limit, because each call has its own, and must know whether it was
@@ -101,9 +99,7 @@ func New(cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("wasm: %w", err), h.Close())
 	}
-	for name := range system.ExportedFunctions() {
-		h.wasi[name] = true
-	}
+	h.wasi = system.ExportedFunctions()
 	return h, nil
 }
 

@@ -1,6 +1,7 @@
 package wasm
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,7 +28,7 @@ const wasiModule = "wasi_snapshot_preview1"
 type Pack struct {
 	taskpacks.Pack
 	host *Host
-	code []wazero.CompiledModule
+	code map[string]wazero.CompiledModule // by file, because tasks may share a module
 
 	mu     sync.Mutex
 	closed bool // guarded by mu
@@ -47,10 +48,9 @@ type task struct {
 // takes a second or two. Errors are for the pack's author: a module is missing, is not a WASI
 // command, or needs too much memory.
 func Open(ctx context.Context, dir string, m *taskpacks.Manifest, h *Host) (*Pack, error) {
-	p := &Pack{host: h}
-	compiled := map[string]wazero.CompiledModule{} // by file
+	p := &Pack{host: h, code: map[string]wazero.CompiledModule{}}
 	pack, err := program.Pack(m, func(short string, _ taskpacks.Spec) (taskpacks.Run, error) {
-		t, err := p.open(ctx, dir, compiled, m.Tasks[short])
+		t, err := p.open(ctx, dir, m.Tasks[short])
 		if err != nil {
 			return nil, err
 		}
@@ -67,11 +67,8 @@ func Open(ctx context.Context, dir string, m *taskpacks.Manifest, h *Host) (*Pac
 	return p, nil
 }
 
-// open prepares one task. compiled holds the modules that other tasks of the pack use, by file
-// name.
-func (p *Pack) open(
-	ctx context.Context, dir string, compiled map[string]wazero.CompiledModule, m taskpacks.TaskManifest,
-) (*task, error) {
+// open prepares one task.
+func (p *Pack) open(ctx context.Context, dir string, m taskpacks.TaskManifest) (*task, error) {
 	switch {
 	case m.Module == "":
 		return nil, errors.New(`it has no module: add "module": "main.wasm"`)
@@ -87,7 +84,7 @@ func (p *Pack) open(
 		return nil, fmt.Errorf("memory %d: the limit of this node is %d bytes: use less, or raise the node's limit",
 			m.Memory, p.host.cfg.MaxMemory)
 	}
-	code := compiled[m.Module]
+	code := p.code[m.Module]
 	if code == nil {
 		module, err := readModule(dir, m.Module)
 		if err != nil {
@@ -96,14 +93,10 @@ func (p *Pack) open(
 		if code, err = p.host.compile(ctx, module); err != nil {
 			return nil, fmt.Errorf("%s is not a valid module: %w", m.Module, err)
 		}
-		p.code = append(p.code, code)
-		compiled[m.Module] = code
+		p.code[m.Module] = code
 	}
-	t := &task{module: filepath.Base(m.Module), code: code, memory: p.host.cfg.MaxMemory, text: m.Output == "text"}
-	if m.Memory > 0 {
-		t.memory = int64(m.Memory)
-	}
-	t.memory -= t.memory % pageSize
+	memory := cmp.Or(int64(m.Memory), p.host.cfg.MaxMemory)
+	t := &task{module: filepath.Base(m.Module), code: code, memory: memory - memory%pageSize, text: m.Output == "text"}
 	if err := p.host.check(code, t.memory); err != nil {
 		return nil, fmt.Errorf("%s: %w", m.Module, err)
 	}
@@ -141,7 +134,7 @@ func (h *Host) check(code wazero.CompiledModule, limit int64) error {
 	const how = "build it as a WASI preview 1 command"
 	for _, f := range code.ImportedFunctions() {
 		module, name, _ := f.Import()
-		if module != wasiModule || !h.wasi[name] {
+		if module != wasiModule || h.wasi[name] == nil {
 			return fmt.Errorf("it imports %s.%s, which is not part of %s: %s", module, name, wasiModule, how)
 		}
 	}
