@@ -79,20 +79,15 @@ func (i *Items) List() json.RawMessage {
 	if len(i.lines) == 0 {
 		return json.RawMessage("[]")
 	}
-	list := make([]byte, 1+len(i.lines))
-	list[0] = '['
-	copy(list[1:], i.lines)
-	for at := 1; ; at++ { // JSON has no line breaks inside strings
-		next := bytes.IndexByte(list[at:], '\n')
-		if at += next; at == len(list)-1 {
-			list[at] = ']'
-			if i.escapes {
-				return rawjson.Plain(list)
-			}
-			return list
-		}
-		list[at] = ','
+	list := append(make([]byte, 0, 1+len(i.lines)), '[')
+	for line := range bytes.Lines(i.lines) { // JSON has no line breaks inside strings
+		list = append(append(list, line[:len(line)-1]...), ',')
 	}
+	list[len(list)-1] = ']'
+	if i.escapes {
+		return rawjson.Plain(list)
+	}
+	return list
 }
 
 // End says that there will be no more items. It frees them, except for the last keep bytes. If the task

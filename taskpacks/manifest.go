@@ -15,7 +15,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"pytasks/taskpacks/rawjson"
@@ -365,20 +364,22 @@ func suggestName(name string) string {
 	if len(name) > maxText*utf8.UTFMax {
 		return "" // too long in any case
 	}
-	plain := strings.Map(func(r rune) rune {
-		if r < unicode.MaxASCII && identifier.MatchString("_"+string(r)) {
-			return r
-		}
-		return '_'
-	}, name)
-	if plain != "" && plain[0] >= '0' && plain[0] <= '9' {
-		plain = "_" + plain
-	}
+	plain := toIdentifier(name)
 	if len(plain) > maxText || strings.Trim(plain, "_") == "" {
 		return ""
 	}
 	return ", such as " + plain
 }
+
+// toIdentifier replaces the characters that a name cannot have with underscores, and puts one before a leading digit.
+func toIdentifier(text string) string {
+	if text != "" && text[0] >= '0' && text[0] <= '9' {
+		text = "_" + text
+	}
+	return notInIdentifier.ReplaceAllString(text, "_")
+}
+
+var notInIdentifier = regexp.MustCompile(`[^A-Za-z0-9_]`)
 
 var versionText = regexp.MustCompile(`^[A-Za-z0-9._+-]+$`)
 
@@ -473,15 +474,7 @@ func NameOf(folder string) string {
 	for _, suffix := range []string{"-master", "-main"} {
 		folder = strings.TrimSuffix(folder, suffix)
 	}
-	if folder != "" && folder[0] >= '0' && folder[0] <= '9' {
-		folder = "_" + folder
-	}
-	return strings.Map(func(r rune) rune {
-		if r == '_' || unicode.IsLetter(r) && r < unicode.MaxASCII || unicode.IsDigit(r) && r < unicode.MaxASCII {
-			return r
-		}
-		return '_'
-	}, folder)
+	return toIdentifier(folder)
 }
 
 // RequirementsWarning begins the warnings about requirements that a node does not follow. Clients

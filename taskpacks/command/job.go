@@ -14,7 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -67,8 +67,7 @@ type shell struct {
 	bash string // an absolute path
 	base process.Program
 
-	mu      sync.Mutex
-	locales []string // those of this machine, as plainLocale writes them; nil until known; guarded by mu
+	locales atomic.Pointer[[]string] // those of this machine, as plainLocale writes them; nil until known
 }
 
 // OpenShell returns a pack that runs the commands of its callers. A task's type ends in the name of its program.
@@ -224,10 +223,7 @@ func (s *shell) hasLocale(ctx context.Context, name string) bool {
 	if name = plainLocale(name); name == "c" || name == "posix" || name == "c.utf8" {
 		return true
 	}
-	s.mu.Lock()
-	locales := s.locales
-	s.mu.Unlock()
-	if locales == nil {
+	if s.locales.Load() == nil {
 		path, err := exec.LookPath("locale")
 		if err != nil {
 			return false
@@ -236,12 +232,9 @@ func (s *shell) hasLocale(ctx context.Context, name string) bool {
 		if err != nil {
 			return false
 		}
-		locales = strings.Fields(plainLocale(string(out.Stdout)))
-		s.mu.Lock()
-		s.locales = locales
-		s.mu.Unlock()
+		s.locales.Store(new(strings.Fields(plainLocale(string(out.Stdout)))))
 	}
-	return slices.Contains(locales, name)
+	return slices.Contains(*s.locales.Load(), name)
 }
 
 // plainLocale returns the same text for en_US.UTF-8 and en_US.utf8.

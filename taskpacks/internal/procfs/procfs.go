@@ -70,8 +70,7 @@ func Parent(proc string, pid int) int {
 	if len(fields) < 2 {
 		return 0
 	}
-	parent, _ := strconv.Atoi(string(fields[1]))
-	return parent
+	return sum(string(fields[1]))
 }
 
 // Environ returns the variables with which a process started its program, as "NAME=value". Linux shows
@@ -176,9 +175,7 @@ func ThreadTicks(pid int) map[int]int {
 	folder, ticks := Path(pid, "task"), map[int]int{}
 	for _, id := range IDs(folder) {
 		if fields := statFields(folder, id); len(fields) > systemTime {
-			user, _ := strconv.Atoi(string(fields[userTime]))
-			system, _ := strconv.Atoi(string(fields[systemTime]))
-			ticks[id] = user + system
+			ticks[id] = sum(string(fields[userTime]), string(fields[systemTime]))
 		}
 	}
 	return ticks
