@@ -24,10 +24,6 @@ type conn struct {
 	sending deadline
 }
 
-func newConn(h *Host, local, remote *net.TCPAddr) *conn {
-	return &conn{host: h, local: local, remote: remote}
-}
-
 // Read reads bytes that have arrived, or waits for some.
 func (c *conn) Read(b []byte) (int, error) {
 	mu := &c.host.net.mu

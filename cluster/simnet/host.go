@@ -334,14 +334,12 @@ func (h *Host) sleep(ctx context.Context, d time.Duration) error {
 			return nil
 		}
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-h.gone:
 		return h.errCrashed()
-	case <-timer.C:
+	case <-time.After(d):
 		return nil
 	}
 }
@@ -351,9 +349,8 @@ func (h *Host) sleep(ctx context.Context, d time.Duration) error {
 func (h *Host) establish(there *path, l *listener, port uint16) *conn {
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(h.machine.ip, h.freePort()))
 	remote := net.TCPAddrFromAddrPort(netip.AddrPortFrom(there.to.ip, port))
-	near := newConn(h, local, remote)
-	far := newConn(l.host, remote, local)
-	far.listener = l
+	near := &conn{host: h, local: local, remote: remote}
+	far := &conn{host: l.host, local: remote, remote: local, listener: l}
 	near.out, far.out = newHalf(there, near, far), newHalf(there.back, far, near)
 	near.in, far.in = far.out, near.out
 	s := &stream{ends: [2]*conn{near, far}, pair: there.pair, index: len(there.pair.streams)}

@@ -1,10 +1,12 @@
 package simnet
 
 import (
+	"container/heap"
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 )
@@ -278,13 +280,27 @@ type event struct {
 	action action
 }
 
-func (e event) before(other event) bool {
-	return e.due < other.due || e.due == other.due && e.order < other.order
+// eventHeap implements heap.Interface. The earliest event comes first.
+type eventHeap []*event
+
+func (h eventHeap) Len() int      { return len(h) }
+func (h eventHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *eventHeap) Push(e any)   { *h = append(*h, e.(*event)) }
+
+func (h eventHeap) Less(i, j int) bool {
+	return h[i].due < h[j].due || h[i].due == h[j].due && h[i].order < h[j].order
+}
+
+func (h *eventHeap) Pop() any {
+	last := len(*h) - 1
+	e := (*h)[last]
+	*h = slices.Delete(*h, last, last+1)
+	return e
 }
 
 // eventQueue is a heap of future events, with one timer for the earliest.
 type eventQueue struct {
-	events []event
+	events eventHeap
 	count  uint64
 	timer  *time.Timer
 	busy   bool // runDue is running and sets the timer when it is done
@@ -295,7 +311,7 @@ type eventQueue struct {
 func (n *Network) schedule(due time.Duration, what action) {
 	q := &n.events
 	q.count++
-	q.push(event{due: due, order: q.count, action: what})
+	heap.Push(&q.events, &event{due: due, order: q.count, action: what})
 	if !q.busy && q.events[0].order == q.count {
 		n.setTimer()
 	}
@@ -318,52 +334,10 @@ func (n *Network) runDue() {
 	q.busy = true
 	now := n.now()
 	for len(q.events) > 0 && q.events[0].due <= now {
-		q.pop().run(now)
+		heap.Pop(&q.events).(*event).action.run(now)
 	}
 	q.busy = false
 	if len(q.events) > 0 {
 		n.setTimer()
 	}
-}
-
-func (q *eventQueue) push(e event) {
-	q.events = append(q.events, e)
-	i := len(q.events) - 1
-	for i > 0 {
-		parent := (i - 1) / 2
-		if !e.before(q.events[parent]) {
-			break
-		}
-		q.events[i] = q.events[parent]
-		i = parent
-	}
-	q.events[i] = e
-}
-
-func (q *eventQueue) pop() action {
-	first := q.events[0].action
-	last := len(q.events) - 1
-	e := q.events[last]
-	q.events[last] = event{}
-	q.events = q.events[:last]
-	if last == 0 {
-		return first
-	}
-	i := 0
-	for {
-		child := 2*i + 1
-		if child >= last {
-			break
-		}
-		if child+1 < last && q.events[child+1].before(q.events[child]) {
-			child++
-		}
-		if !q.events[child].before(e) {
-			break
-		}
-		q.events[i] = q.events[child]
-		i = child
-	}
-	q.events[i] = e
-	return first
 }
