@@ -47,14 +47,13 @@ func (l *limiter) level(level slog.Level, msg string) slog.Level {
 // is reported by package cluster.
 type raftLog struct {
 	log     *slog.Logger
-	name    string
 	implied []any
 	limit   *limiter
 }
 
 // RaftLogger returns a logger for raft that writes to l.
 func RaftLogger(l *slog.Logger) hclog.Logger {
-	return &raftLog{log: l, name: "raft", limit: &limiter{last: make(map[string]time.Time)}}
+	return &raftLog{log: l, limit: &limiter{last: make(map[string]time.Time)}}
 }
 
 // Log and the methods below implement hclog.Logger.
@@ -93,10 +92,10 @@ func (r *raftLog) IsError() bool             { return r.enabled(slog.LevelWarn) 
 
 func (r *raftLog) ImpliedArgs() []any { return r.implied }
 func (r *raftLog) With(args ...any) hclog.Logger {
-	return &raftLog{log: r.log.With(args...), name: r.name, implied: append(r.implied[:len(r.implied):len(r.implied)],
+	return &raftLog{log: r.log.With(args...), implied: append(r.implied[:len(r.implied):len(r.implied)],
 		args...), limit: r.limit}
 }
-func (r *raftLog) Name() string                   { return r.name }
+func (r *raftLog) Name() string                   { return "raft" }
 func (r *raftLog) Named(string) hclog.Logger      { return r }
 func (r *raftLog) ResetNamed(string) hclog.Logger { return r }
 func (r *raftLog) SetLevel(hclog.Level)           {}

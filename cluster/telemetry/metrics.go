@@ -1,7 +1,9 @@
 package telemetry
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	gometrics "github.com/hashicorp/go-metrics"
@@ -118,26 +120,21 @@ func NewMetrics(r prometheus.Registerer) (*Metrics, error) {
 		Name: "memberlist_health_score", Help: "How slow this node considers itself; 0 is healthy.",
 	})
 	all := []prometheus.Collector{m.health}
-	counters := map[string]*prometheus.CounterVec{}
-	for _, c := range exportedCounters() {
-		vec := counters[c.name]
-		if vec == nil {
-			vec = prometheus.NewCounterVec(prometheus.CounterOpts{Name: c.name, Help: c.help}, c.labels())
-			counters[c.name] = vec
-			all = append(all, vec)
+	help := map[string]string{} // by name; only the first of its keys has the text
+	for _, c := range slices.Concat(exportedCounters(), exportedSamples()) {
+		help[c.name] = cmp.Or(help[c.name], c.help)
+		labels := prometheus.Labels{}
+		if c.value != "" {
+			labels[labelNames[c.name]] = c.value
 		}
-		m.counters[c.key] = vec.WithLabelValues(c.values()...)
-	}
-	histograms := map[string]*prometheus.HistogramVec{}
-	for _, s := range exportedSamples() {
-		vec := histograms[s.name]
-		if vec == nil {
-			opts := prometheus.HistogramOpts{Name: s.name, Help: s.help, Buckets: s.buckets}
-			vec = prometheus.NewHistogramVec(opts, s.labels())
-			histograms[s.name] = vec
-			all = append(all, vec)
+		if c.buckets == nil {
+			counter := prometheus.NewCounter(prometheus.CounterOpts{Name: c.name, Help: help[c.name], ConstLabels: labels})
+			m.counters[c.key], all = counter, append(all, counter)
+		} else {
+			opts := prometheus.HistogramOpts{Name: c.name, Help: help[c.name], ConstLabels: labels, Buckets: c.buckets}
+			histogram := prometheus.NewHistogram(opts)
+			m.samples[c.key], all = scaled{histogram, c.scale}, append(all, histogram)
 		}
-		m.samples[s.key] = scaled{vec.WithLabelValues(s.values()...), s.scale}
 	}
 	for _, c := range all {
 		if err := r.Register(c); err != nil {
@@ -145,20 +142,6 @@ func NewMetrics(r prometheus.Registerer) (*Metrics, error) {
 		}
 	}
 	return m, nil
-}
-
-func (m *metric) labels() []string {
-	if m.value == "" {
-		return nil
-	}
-	return []string{labelNames[m.name]}
-}
-
-func (m *metric) values() []string {
-	if m.value == "" {
-		return nil
-	}
-	return []string{m.value}
 }
 
 // scaled converts values to another unit.
