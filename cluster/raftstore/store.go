@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -68,9 +69,7 @@ func (cfg *Config) setDefaults() {
 		keepOld := cfg.KeepOld
 		cfg.OpenLog = func(dir string) (LogFile, error) { return openFiles(dir, keepOld) }
 	}
-	if cfg.HangTimeout == 0 {
-		cfg.HangTimeout = 10 * time.Second
-	}
+	cfg.HangTimeout = cmp.Or(cfg.HangTimeout, 10*time.Second)
 	if cfg.Applied == nil {
 		cfg.Applied = func() uint64 { return 0 }
 	}
@@ -86,12 +85,8 @@ func (cfg *Config) setDefaults() {
 	if cfg.Fault == nil {
 		cfg.Fault = func(string) error { return nil }
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	if cfg.RaftLogger == nil {
-		cfg.RaftLogger = hclog.NewNullLogger()
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.RaftLogger = cmp.Or(cfg.RaftLogger, hclog.NewNullLogger())
 }
 
 // Store holds the log and the snapshots of one node.

@@ -101,35 +101,33 @@ func (c *Client) Call(ctx context.Context, method string, body []byte) ([]byte, 
 	c.mu.Unlock()
 
 	if err := c.out.sendPair(kindRequest, id, method, body); err != nil {
-		if !c.abandon(id) {
+		if c.take(id) == nil {
 			<-ch // from Close
 		}
 		return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
+	defer c.answers.Put(ch)
 	select {
 	case a := <-ch:
-		c.answers.Put(ch)
 		return a.body, a.err
 	case <-ctx.Done():
 	}
-	if !c.abandon(id) { // the answer came at the same moment
+	if c.take(id) == nil { // the answer came at the same moment
 		a := <-ch
-		c.answers.Put(ch)
 		return a.body, a.err
 	}
-	c.answers.Put(ch)
 	c.out.send(kindCancel, id, nil)
 	return nil, fmt.Errorf("no answer: %w: %w", ErrUnknown, context.Cause(ctx))
 }
 
-// abandon removes a request from the waiting ones. It returns false if the answer is already on its
-// way to the channel.
-func (c *Client) abandon(id uint32) bool {
+// take removes a request from the waiting ones, and returns its channel. It returns nil if the
+// caller has given up, or the answer is already on its way to the channel.
+func (c *Client) take(id uint32) chan answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, ok := c.waiting[id]
+	ch := c.waiting[id]
 	delete(c.waiting, id)
-	return ok
+	return ch
 }
 
 // read delivers answers until the connection ends.
@@ -154,11 +152,7 @@ func (c *Client) read() error {
 		default:
 			return fmt.Errorf("unexpected frame of kind %d", kind)
 		}
-		c.mu.Lock()
-		ch := c.waiting[id]
-		delete(c.waiting, id)
-		c.mu.Unlock()
-		if ch != nil {
+		if ch := c.take(id); ch != nil {
 			ch <- a
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"io"
 	"maps"
 	"net"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -368,7 +369,7 @@ func (g *Gateway) Run(ctx context.Context) {
 			announced = time.Now()
 		}
 		recent := time.Since(announced) < silentAnnouncements*period
-		if recent && (repeat || !sameEntries(a.Nodes, last)) {
+		if recent && (repeat || !reflect.DeepEqual(a.Nodes, last)) {
 			g.announce(ctx, a)
 			last = a.Nodes
 		}
@@ -377,12 +378,6 @@ func (g *Gateway) Run(ctx context.Context) {
 			due = time.After(period)
 		}
 	}
-}
-
-func sameEntries(a, b []wire.NodeEntry) bool {
-	return slices.EqualFunc(a, b, func(x, y wire.NodeEntry) bool {
-		return x.ID == y.ID && x.Turn == y.Turn && bytes.Equal(x.Meta, y.Meta)
-	})
 }
 
 // nextAnnouncement lists the nodes that are attached now.

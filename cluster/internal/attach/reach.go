@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"sync"
@@ -29,24 +30,19 @@ const (
 	reachWitnesses  = 2 // nodes that are asked to call back
 )
 
-// Gossip is what a reach needs of gossip.
-type Gossip interface {
-	Close() error
-}
-
 // Reach checks whether others can connect to this node.
 type Reach struct {
 	membership.Local
 	net    Transport
 	log    Log
-	gossip Gossip
+	gossip io.Closer
 
 	checked chan struct{} // closed after the first check
 	doubt   chan struct{} // capacity 1: the network may have changed
 }
 
 // NewReach returns a reach that has not checked yet.
-func NewReach(local membership.Local, net Transport, log Log, gossip Gossip) *Reach {
+func NewReach(local membership.Local, net Transport, log Log, gossip io.Closer) *Reach {
 	return &Reach{
 		Local: local, net: net, log: log, gossip: gossip, checked: make(chan struct{}), doubt: make(chan struct{}, 1),
 	}

@@ -32,12 +32,10 @@ func (g delegate) NodeMeta(int) []byte {
 }
 
 // NotifyJoin records a node that is now alive.
-func (g delegate) NotifyJoin(n *memberlist.Node) { g.update(n) }
+func (g delegate) NotifyJoin(n *memberlist.Node) { g.NotifyUpdate(n) }
 
 // NotifyUpdate records a node's new metadata.
-func (g delegate) NotifyUpdate(n *memberlist.Node) { g.update(n) }
-
-func (g delegate) update(n *memberlist.Node) {
+func (g delegate) NotifyUpdate(n *memberlist.Node) {
 	m, err := wire.DecodeMeta(n.Meta)
 	id, _, ok := splitGossipName(n.Name)
 	if err != nil || !ok || id == g.Cfg.ID || g.Self.IsAttached() {

@@ -81,7 +81,7 @@ func (l *Log) startEpoch(ctx context.Context) {
 
 func (l *Log) awaitReady(ctx context.Context, e *epoch) {
 	for {
-		err := awaitFuture(ctx, l.Raft.Barrier(0))
+		err := awaitFuture(ctx, l.Raft.Barrier(0).Error)
 		if err == nil && l.stillLeads(e) {
 			break
 		}
@@ -152,11 +152,11 @@ func (l *Log) leadOnce(ctx context.Context, e *epoch, fn func(context.Context, u
 	return err
 }
 
-// awaitFuture waits for a raft future or the end of ctx. Futures do not support contexts, so the
-// goroutine stays until raft answers.
-func awaitFuture(ctx context.Context, f raft.Future) error {
+// awaitFuture waits for the result of a raft future or the end of ctx. Futures do not support
+// contexts, so the goroutine stays until raft answers.
+func awaitFuture(ctx context.Context, result func() error) error {
 	done := make(chan error, 1)
-	go func() { done <- f.Error() }()
+	go func() { done <- result() }()
 	select {
 	case err := <-done:
 		return err
@@ -186,7 +186,7 @@ func (l *Log) Change(ctx context.Context, change raft.ConfigurationChangeCommand
 	default:
 		f = l.Raft.RemoveServer(server, 0, timeout)
 	}
-	err := awaitFuture(ctx, f)
+	err := awaitFuture(ctx, f.Error)
 	if err == nil {
 		return f.Index(), nil
 	}

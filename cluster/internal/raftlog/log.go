@@ -411,18 +411,12 @@ func (l *Log) verifiedIndex(ctx context.Context) (uint64, error) {
 	if err := l.gate.enter(); err != nil {
 		return 0, fmt.Errorf("read index: %w", err)
 	}
-	done := make(chan error, 1)
-	go func() { // raft's futures do not support contexts, so this goroutine waits until raft answers
+	err := awaitFuture(ctx, func() error {
 		defer l.gate.leave()
-		done <- l.Raft.Barrier(enqueueTimeout).Error()
-	}()
-	select {
-	case err := <-done:
-		if err != nil {
-			return 0, readError(err)
-		}
-	case <-ctx.Done():
-		return 0, readError(context.Cause(ctx))
+		return l.Raft.Barrier(enqueueTimeout).Error()
+	})
+	if err != nil {
+		return 0, readError(err)
 	}
 	index := l.Cfg.Applied()
 	if !l.stillLeads(e) {

@@ -188,10 +188,7 @@ func (l *Log) checkHistory(term uint64, history raftstore.History) error {
 
 // saveCommitted writes to the disk how far the log is committed, until ctx ends.
 func (l *Log) saveCommitted(ctx context.Context) {
-	for {
-		if !loops.Sleep(ctx, saveCommittedEvery) {
-			return
-		}
+	for loops.Sleep(ctx, saveCommittedEvery) {
 		committed := l.Committed()
 		if err := l.Store.SaveCommitted(committed); err != nil {
 			l.Logger.Debug("commit index not saved", "err", err) // if the disk has failed, the next append stops the node

@@ -250,13 +250,10 @@ func (f *Follower) findRoster(ctx context.Context) (*membership.Roster, error) {
 }
 
 func (f *Follower) callRoster(ctx context.Context, id, known string) (*membership.Roster, error) {
-	request, err := json.Marshal(rosterRequest{
+	request, _ := json.Marshal(rosterRequest{ // cannot fail
 		Boot: f.Cfg.Boot, Gossip: f.Self.GossipAddr, Known: known, HasLog: f.log.LastIndex() > 0,
 		Unreachable: f.Self.Unreachable() != "",
 	})
-	if err != nil {
-		return nil, err
-	}
 	answer, err := f.net.CallQuietly(ctx, id, wire.MethodRoster, request)
 	if err != nil {
 		return nil, err

@@ -272,18 +272,14 @@ func (s clusterView) gone(id string) bool {
 
 // safeWithout reports whether a majority of the other voters is alive now.
 func (s clusterView) safeWithout(id string) bool {
-	ids, _ := s.voters()
-	rest, alive := 0, 0
-	for _, voter := range ids {
-		if voter == id {
-			continue
-		}
-		rest++
+	others := slices.DeleteFunc(s.servers.Voters(), func(voter string) bool { return voter == id })
+	alive := 0
+	for _, voter := range others {
 		if voter == s.self || s.peers[voter].Alive {
 			alive++
 		}
 	}
-	return alive >= membership.Majority(rest)
+	return alive >= membership.Majority(len(others))
 }
 
 func (s clusterView) serverAt(addr string) (raft.Server, bool) {

@@ -66,9 +66,7 @@ func (p *pendingHandshakes) add(conn net.Conn) {
 func (p *pendingHandshakes) remove(conn net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if i := slices.Index(p.conns, conn); i >= 0 {
-		p.conns = slices.Delete(p.conns, i, i+1)
-	}
+	p.conns = slices.DeleteFunc(p.conns, func(c net.Conn) bool { return c == conn })
 }
 
 type trackedConn struct {
