@@ -54,20 +54,16 @@ func (f *Files) FollowLimit(limit func() int64) { f.limit = &limit }
 
 func (f *Files) maxSize() int64 { return (*f.limit)() }
 
-// fileTooLargeError refuses a file above the limit.
-type fileTooLargeError struct {
-	limit int64
-	flag  string
-}
+// refusal is an error with a code for the API.
+type refusal struct{ code, message string }
 
-func (e *fileTooLargeError) Code() string { return "too_large" }
+func (e *refusal) Code() string  { return e.code }
+func (e *refusal) Error() string { return e.message }
 
-func (e *fileTooLargeError) Error() string {
-	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (" + e.flag + ")"
-}
-
+// tooLarge refuses a file above the limit.
 func (f *Files) tooLarge() error {
-	return &fileTooLargeError{f.maxSize(), cmp.Or(f.Flag, "--max-file")}
+	limit, flag := config.RoundSize(f.maxSize()), cmp.Or(f.Flag, "--max-file")
+	return &refusal{"too_large", "the file is larger than " + limit + ", the limit of this node (" + flag + ")"}
 }
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see

@@ -74,10 +74,8 @@ func (b *Blobs) addMissing(ref *fsm.Blob, files []*fsm.File) {
 
 // Run fetches what a voter needs of all stores, and removes the blobs that nothing uses, until ctx ends.
 func (b *Blobs) Run(ctx context.Context) error {
-	check, checkVoter := time.NewTicker(checkBlobsEvery), time.NewTicker(checkVoterEvery)
+	check, checkVoter := time.Tick(checkBlobsEvery), time.Tick(checkVoterEvery)
 	retry := time.NewTimer(checkBlobsEvery)
-	defer check.Stop()
-	defer checkVoter.Stop()
 	defer retry.Stop()
 	var beside sync.WaitGroup // a slow fetch must not keep the disk full, or hold up those of other stores
 	defer beside.Wait()
@@ -97,13 +95,13 @@ func (b *Blobs) Run(ctx context.Context) error {
 		case <-b.reset:
 			b.findMissing()
 			loops.Notify(b.repair)
-		case <-checkVoter.C:
+		case <-checkVoter:
 			before := voter
 			if voter = b.isVoter(); voter && !before {
 				b.findMissing()
 				loops.Notify(b.repair)
 			}
-		case <-check.C:
+		case <-check:
 			if b.mayLack.Swap(false) { // listing folders reads many tasks
 				loops.Notify(b.repair)
 			}

@@ -48,14 +48,10 @@ type QueueState interface {
 // NewQueue returns a Queue that submits through q.
 func NewQueue(q *fsm.Queue, blobs *Blobs, state QueueState) *Queue { return &Queue{q, blobs, state} }
 
-// tooLargeError refuses a request with too many bytes for the log.
-type tooLargeError struct{ bytes int }
-
-func (e *tooLargeError) Code() string { return "too_large" }
-
-func (e *tooLargeError) Error() string {
-	return fmt.Sprintf("the tasks of this batch have %d bytes, not counting arguments larger than %d KiB, "+
-		"and the limit is %d MiB: send it in parts", e.bytes, MaxInline>>10, maxSubmit>>20)
+// batchTooLarge refuses a request with too many bytes for the log.
+func batchTooLarge(bytes int) error {
+	return &refusal{"too_large", fmt.Sprintf("the tasks of this batch have %d bytes, not counting arguments larger "+
+		"than %d KiB, and the limit is %d MiB: send it in parts", bytes, MaxInline>>10, maxSubmit>>20)}
 }
 
 // Submit queues all tasks or none. It copies large arguments to a majority of the voters first, and
@@ -71,7 +67,7 @@ func (q *Queue) Submit(ctx context.Context, s *fsm.Submit) (*fsm.Outcome, error)
 	}
 	if inline > safeBytes || len(s.Tasks) > safeTasks {
 		if size := s.SizeVT() - large; size > maxSubmit {
-			return nil, &tooLargeError{size}
+			return nil, batchTooLarge(size)
 		}
 	}
 	if large > 0 {
@@ -95,7 +91,7 @@ func (q *Queue) StartWorkflow(ctx context.Context, w *fsm.WorkflowStart) (*fsm.O
 		}
 	}
 	if size := w.SizeVT() - large; size > maxSubmit {
-		return nil, &tooLargeError{size}
+		return nil, batchTooLarge(size)
 	}
 	if large > 0 {
 		err := q.storeArgs(ctx, tasks)

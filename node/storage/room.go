@@ -129,14 +129,10 @@ func (u *usedValues) expire() {
 	}
 }
 
-// quotaBusyError refuses a value for which there will be room when tasks have finished.
-type quotaBusyError struct{ what string }
-
-func (*quotaBusyError) Code() string { return "too_many_requests" }
-
-func (e *quotaBusyError) Error() string {
-	return "The large arguments of unfinished tasks fill " + e.what + ". " +
-		"There is room again when some of them have finished."
+// quotaBusy refuses a value for which there will be room when tasks have finished.
+func quotaBusy(what string) error {
+	return &refusal{"too_many_requests", "The large arguments of unfinished tasks fill " + what + ". " +
+		"There is room again when some of them have finished."}
 }
 
 // HasPlenty reports whether size bytes leave plenty of room in the quota of the actor in ctx, and on the disk. Only then
@@ -157,7 +153,7 @@ func (f *Files) MakeRoom(ctx context.Context, size int64, mayWait bool) error {
 	}
 	size = max(size, fsm.MinUploadSize)
 	if mayWait && f.blobs.isCrowded(size) && q.TasksHaveFiles != nil && q.TasksHaveFiles(owner) {
-		return &quotaBusyError{"half of the disk"} // the other half is for their results
+		return quotaBusy("half of the disk") // the other half is for their results
 	}
 	for {
 		refused, _ := errors.AsType[*quotaError](q.check(owner, size))
@@ -170,7 +166,7 @@ func (f *Files) MakeRoom(ctx context.Context, size int64, mayWait bool) error {
 		value := f.blobs.used.takeOldest(owner)
 		if value == nil {
 			if mayWait && (q.TasksHaveFiles != nil && q.TasksHaveFiles(owner) || f.blobs.used.maySubmitSoon(owner)) {
-				return &quotaBusyError{"the quota for uploads (" + refused.flag + ")"}
+				return quotaBusy("the quota for uploads (" + refused.flag + ")")
 			}
 			return refused
 		}
