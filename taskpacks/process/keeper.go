@@ -53,11 +53,7 @@ func (kp *keeper) allPools() []*Pool {
 func (kp *keeper) removeIdle(match func(*worker) bool) (ended []*worker) {
 	for _, p := range kp.allPools() {
 		p.mu.Lock()
-		for i := len(p.idle) - 1; i >= 0; i-- {
-			if match(p.idle[i]) {
-				ended = append(ended, p.removeIdle(i))
-			}
-		}
+		ended = append(ended, p.removeMatching(match)...)
 		p.mu.Unlock()
 	}
 	return ended

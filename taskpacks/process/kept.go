@@ -73,7 +73,7 @@ func idleKept(pools []*Pool, rested time.Duration) []*worker {
 				since[w] = w.idleAt
 			}
 		}
-		p.removeUnwanted() // the kernel may have killed one
+		p.removeMatching(p.isUnwanted) // the kernel may have killed one
 		p.mu.Unlock()
 	}
 	return slices.SortedFunc(maps.Keys(since), func(a, b *worker) int { return since[a].Compare(since[b]) })

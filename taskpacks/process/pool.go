@@ -117,12 +117,8 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind, req *Request) (*w
 }
 
 func (p *Pool) getOnce(ctx context.Context, log io.Writer, k kind, req *Request) (*worker, error) {
-	w, err := p.take(k)
-	if err != nil {
-		return nil, err
-	}
-	if w != nil {
-		return w, nil
+	if w, err := p.take(k); w != nil || err != nil {
+		return w, err
 	}
 	if p.awaitWarm(ctx, k) {
 		if w, err := p.take(k); w != nil || err != nil {

@@ -66,7 +66,7 @@ func (p *Pool) KeepWarm(want *Warm) {
 		old.start.cancel()
 	}
 	p.warm = next
-	p.removeUnwanted()
+	p.removeMatching(p.isUnwanted)
 	p.mu.Unlock()
 	p.keeper.checkSoon()
 }
@@ -102,25 +102,21 @@ func (p *Pool) warmWorker() *worker {
 
 // isUnwanted reports whether an idle worker should end. mu is held.
 func (p *Pool) isUnwanted(w *worker) bool {
-	select {
-	case <-w.Exited:
-		return true
-	default:
-		return w.IsOutdated() ||
-			(w.IsUnused() || time.Since(w.idleAt) >= p.keeper.idle) && !p.keeps(w)
-	}
+	return isClosed(w.Exited) || w.IsOutdated() ||
+		(w.IsUnused() || time.Since(w.idleAt) >= p.keeper.idle) && !p.keeps(w)
 }
 
 // keeps reports whether an idle worker stays past Config.Idle. mu is held.
 func (p *Pool) keeps(w *worker) bool { return w.isKept || w == p.warmWorker() }
 
-// removeUnwanted retires the idle workers that should end. mu is held.
-func (p *Pool) removeUnwanted() {
+// removeMatching retires the idle workers that match, and returns them. mu is held.
+func (p *Pool) removeMatching(match func(*worker) bool) (ended []*worker) {
 	for i := len(p.idle) - 1; i >= 0; i-- {
-		if p.isUnwanted(p.idle[i]) {
-			p.removeIdle(i)
+		if match(p.idle[i]) {
+			ended = append(ended, p.removeIdle(i))
 		}
 	}
+	return ended
 }
 
 // awaitWarm waits for a warm worker that is starting, because a second import would only slow it down. It returns false at
@@ -183,7 +179,7 @@ func (p *Pool) checkWarm(room int64) int64 {
 		return 0
 	}
 	m.isCrowded = false
-	p.removeUnwanted()
+	p.removeMatching(p.isUnwanted)
 	w := p.warmWorker()
 	p.mu.Unlock()
 	var size int64
@@ -198,7 +194,7 @@ func (p *Pool) checkWarm(room int64) int64 {
 	case p.warm != m:
 	case w != nil:
 		m.size = max(size, leastWarmSize)
-		if p.removeUnwanted(); m.isCrowded {
+		if p.removeMatching(p.isUnwanted); m.isCrowded {
 			return -size
 		}
 	case m.start != nil:

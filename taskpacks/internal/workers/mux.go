@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -361,7 +360,7 @@ func (m *Mux) findHog() uint32 {
 	onLoop := m.loopCall()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for c := range maps.Values(m.calls) {
+	for _, c := range m.calls {
 		if c.thread == busiest && (!c.onLoop || c.number == onLoop) {
 			m.hog.number = c.number
 		}

@@ -230,25 +230,24 @@ func (c *sharedCall) lostError(ctx context.Context) error {
 	case c.thread == 0 && c.mux.isKilled:
 		return ErrNoSeat
 	case c.thread == 0:
-		return unreadError{c.mux.crashError()}
+		return markedError{ErrUnread, c.mux.crashError()} // it has died before it began the call
 	case c.mux.isKilled && c.repeatable:
 		return heldUpError("its process was ended because another call did not stop")
 	}
 	return c.mux.crashError()
 }
 
-// unreadError is how a worker has died before it began a call.
-type unreadError struct{ error }
+// markedError is an error that also matches mark, without a change of its message.
+type markedError struct {
+	mark error
+	error
+}
 
-func (e unreadError) Unwrap() []error { return []error{e.error, ErrUnread} }
+func (e markedError) Unwrap() []error { return []error{e.error, e.mark} }
 
-// heldUp is the error of a call that runs again because of its neighbours.
-type heldUp struct{ error }
-
-func (e heldUp) Unwrap() []error { return []error{e.error, taskpacks.ErrHeldUp} }
-
+// heldUpError is the error of a call that runs again because of its neighbours.
 func heldUpError(why string) error {
-	return heldUp{&taskpacks.Error{
+	return markedError{taskpacks.ErrHeldUp, &taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: "HeldUp", Again: &taskpacks.Again{},
 		Message: why + "; this attempt does not count",
 	}}

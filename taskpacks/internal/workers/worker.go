@@ -90,7 +90,10 @@ func (w *Worker) Call(ctx context.Context, log io.Writer, req *Request, used *ta
 	w.log.Drain() // output since the last call does not belong to this one
 	w.log.StartCall(log)
 	w.files = w.inputs.forCall(ctx)
-	err := w.prepare()
+	err := ErrUnread
+	if w.ready() {
+		err = w.makeFolders()
+	}
 	if err == nil && w.HasOldReads(ctx) {
 		err = taskpacks.ErrOldFile
 	}
@@ -250,14 +253,6 @@ func (w *Worker) reply(frame []byte) error {
 func (w *Worker) ready() bool {
 	var b [1]byte
 	return w.answers.Buffered() == 0 && w.fd4.TryRead(b[:]) == -1
-}
-
-// prepare makes sure that an idle worker can run a call, and that the call has its folders.
-func (w *Worker) prepare() error {
-	if !w.ready() {
-		return ErrUnread
-	}
-	return w.makeFolders()
 }
 
 // makeFolders creates the folders for the next call, unless they exist.
