@@ -159,13 +159,10 @@ func systemPlaces(etc string, ownUsers bool) []place {
 		places = append(places,
 			place{"/dev/ptmx", deviceAccess}, place{"/dev/pts", deviceAccess | unix.LANDLOCK_ACCESS_FS_READ_DIR})
 	}
-	for _, path := range []string{
+	for _, path := range append([]string{
 		"/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/usr", "/opt", "/nix", "/gnu", "/etc", "/proc", "/sys",
 		"/var/cache/fontconfig", "/var/lib/ca-certificates", "/run/current-system", "/run/opengl-driver",
-	} {
-		places = append(places, place{path, readAccess})
-	}
-	for _, path := range programFolders() {
+	}, programFolders()...) {
 		places = append(places, place{path, readAccess})
 	}
 	for _, target := range linkedSettings(etc) {

@@ -174,12 +174,12 @@ func (s *Sandbox) CanRename() bool {
 }
 
 // NewUser returns a user for a process: one that no other process has, or 0 if the node cannot give
-// processes users of their own.
+// processes users of their own. A user is used again only after all others.
 func (s *Sandbox) NewUser() User {
-	if s == nil {
+	if s == nil || !s.users.enabled() {
 		return 0
 	}
-	return s.users.new()
+	return User(firstUser + s.users.next.Add(1)%s.users.count)
 }
 
 // Version changes when a process that is already running has become too restricted, because a file

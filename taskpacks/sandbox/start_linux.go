@@ -173,9 +173,7 @@ func (p *Plan) Close() {
 	if p.ruleset >= 0 {
 		unix.Close(p.ruleset)
 	}
-	if p.cache != nil {
-		p.cache.Close()
-	}
+	p.cache.Close() // it may be nil
 	if p.passwd != "" {
 		os.Remove(p.passwd) // the process still has it
 	}

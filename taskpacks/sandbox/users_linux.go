@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -70,14 +69,6 @@ func (u *users) open() error {
 	return nil
 }
 
-// new returns a user that no process has. It is used again only after all others.
-func (u *users) new() User {
-	if !u.enabled() {
-		return 0
-	}
-	return User(firstUser + u.next.Add(1)%u.count)
-}
-
 // IsUser reports whether a user id is one that a Sandbox gives to processes.
 func IsUser(id uint32) bool { return id >= firstUser && id <= lastUser }
 
@@ -127,9 +118,8 @@ func mapped(file string, id uint32) bool {
 // deviceGroups returns the groups that may use GPUs.
 func deviceGroups() (groups []uint32) {
 	for _, pattern := range append([]string{nvidiaDevices}, otherDevices...) {
-		files, _ := filepath.Glob(pattern)
-		for _, file := range files {
-			info, err := os.Stat(file)
+		for _, device := range devices(pattern) {
+			info, err := os.Stat(device.path)
 			if err != nil {
 				continue
 			}
@@ -228,11 +218,8 @@ func (u User) runs(pid int) bool {
 }
 
 // statusLine returns the words of a line in /proc/PID/status.
-func statusLine(status []byte, name string) (words []string) {
+func statusLine(status []byte, name string) []string {
 	_, rest, _ := bytes.Cut(status, []byte("\n"+name+":"))
 	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	for word := range bytes.FieldsSeq(line) {
-		words = append(words, string(word))
-	}
-	return words
+	return strings.Fields(string(line))
 }
