@@ -27,6 +27,8 @@ type (
 	TaskReceiver    = tasks.TaskReceiver
 	LogResumer      = tasks.LogResumer
 	OpenTasks       = tasks.OpenTasks
+	Mailboxes       = tasks.Mailboxes
+	MailboxVisit    = tasks.MailboxVisit
 	Files           = tasks.Files
 	Folders         = tasks.Folders
 	FileSizeChecker = tasks.FileSizeChecker

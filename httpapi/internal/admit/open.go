@@ -2,8 +2,10 @@ package admit
 
 import (
 	"context"
+	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
@@ -36,4 +38,18 @@ func (s *Submitter) MaySendTo(t *fsm.Task) *problem.Problem {
 		return problem.Forbidden("Only the owner of a task can send it requests.")
 	}
 	return s.mayRun(&taskpacks.Spec{Name: t.Type, RunsCode: true}, t.Release)
+}
+
+// MayUseMailbox returns nil if the caller may send requests to their own mailboxes as a call, or else answer them as
+// a program. Each side unpickles what the other sends.
+func (s *Submitter) MayUseMailbox(ctx context.Context, asCall bool) *problem.Problem {
+	t := s.Task
+	isCall := t != nil && !t.Program && strings.HasPrefix(t.Type, fsm.PackOf(t.Type)+".call.")
+	switch {
+	case asCall && !(isCall && s.rules.RunsCode(t.Type, t.Release)):
+		return problem.Forbidden("Only a running call of a pool can send a request to a mailbox.")
+	case !s.OwnerSendsCode && !s.Caller.May(auth.PacksWrite), !s.MayStore() && !s.Caller.Submits, s.APIKey.GetReadOnly():
+		return problem.Forbidden("A mailbox needs the scope `" + auth.PacksWrite + "`, and the right to submit tasks.")
+	}
+	return s.rules.awaitLevel(ctx, fsm.Level6, "Locks, queues and other objects that calls share need")
 }

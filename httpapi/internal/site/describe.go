@@ -327,7 +327,7 @@ var tags = []openapi.Tag{
 func tagOf(pattern string) string {
 	first, _, _ := strings.Cut(pattern[1:], "/")
 	switch first {
-	case "task", "tasks", "run", "files", "folders", "uploads", "limits":
+	case "task", "tasks", "run", "files", "folders", "uploads", "limits", "mailboxes":
 		return "Tasks"
 	case "runs", "usage":
 		return "Runs"

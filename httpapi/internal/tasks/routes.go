@@ -104,6 +104,18 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.ReadErrors, rest.BodyErrors, wire.CodeNotFound, wire.CodeConflict),
 		},
 		{
+			Method: "POST", Pattern: "/mailboxes/:name/requests", Needs: rest.AnyToken, Handle: a.useMailbox(true),
+			ID: "askProgram", Summary: "As a running call of a pool, ask its program, and wait up to 5 s for the reply",
+			Doc:  "Without `reply`, repeat the request with the same id. The program gets each repetition.",
+			Body: wire.MailboxMessage{}, Answer: wire.MailboxAnswer{}, Reads: true, NoLog: true, Errors: mailboxErrors,
+		},
+		{
+			Method: "POST", Pattern: "/mailboxes/:name", Needs: rest.AnyToken, Handle: a.useMailbox(false),
+			ID: "answerCalls", Summary: "As the program of a pool, reply to its calls, and get their next requests",
+			Doc:  "Each user has their own mailboxes, which store nothing. You need the right to send the calls of a pool.",
+			Body: wire.MailboxReplies{}, Answer: wire.MailboxRequests{}, Reads: true, NoLog: true, Errors: mailboxErrors,
+		},
+		{
 			Method: "GET", Pattern: "/task/:id/explain", Needs: rest.TokenOrSubmit, Handle: a.explain,
 			ID: "explainTask", Summary: "Find out why a task has not started yet",
 			Answer: wire.Explanation{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
@@ -280,6 +292,8 @@ var SubmitErrors = slices.Concat(rest.BodyErrors, rest.WriteErrors, []string{
 	"id_taken", "key_reused", "queue_full", wire.CodeDiskFull,
 	"no_pack", wire.CodeBusy, "upgrade_needed",
 })
+
+var mailboxErrors = rest.Codes(rest.BodyErrors, rest.ReadErrors, wire.CodeBusy, wire.CodeConflict, "upgrade_needed")
 
 // Answers that are neither a success nor a wire.Error.
 var partOfFile = []openapi.Answer{

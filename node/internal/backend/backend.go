@@ -6,6 +6,7 @@
 //	streams.go    waiting for many tasks
 //	logs.go       output, stack traces and progress, from the node that runs an attempt
 //	open.go       requests for open tasks
+//	mailboxes.go  where the calls of a pool meet their program
 //	results.go    results, and the items that a task yields
 //	workflows.go  workflows
 //	runs.go       runs
@@ -37,6 +38,7 @@ const (
 	methodOutput       = "output"   // logRequest -> part of a program's transcript, on the node that runs it
 	methodProgress     = "progress" // logRequest -> Progress of an attempt, on the node that runs it
 	methodSend         = "send"     // OpenRequest -> OpenReply, on the node that runs the open task
+	methodMailbox      = "mailbox"  // MailboxVisit -> the answer of the API, on the leader
 )
 
 const (

@@ -37,12 +37,14 @@ type Tasks struct {
 	TasksConfig
 	names  *nodeNames
 	counts *semaphore.Weighted // see maxCounts
+	mail   *mailroom
 }
 
 // NewTasks returns the backend for tasks and workflows. It does not call cfg.Cluster.
 func NewTasks(cfg TasksConfig) *Tasks {
 	names := &nodeNames{state: cfg.State, callLeader: cfg.Cluster.CallLeader}
-	return &Tasks{TasksConfig: cfg, names: names, counts: semaphore.NewWeighted(maxCounts)}
+	mail := &mailroom{waiting: map[string][]*visitor{}}
+	return &Tasks{TasksConfig: cfg, names: names, counts: semaphore.NewWeighted(maxCounts), mail: mail}
 }
 
 // Handlers returns the functions that answer the Tasks of other nodes, by method.
@@ -72,6 +74,7 @@ func (t *Tasks) Handlers() map[string]cluster.Handler {
 		methodOutput:   attemptHandler(t.localOutput),
 		methodProgress: attemptHandler(t.localProgress),
 		methodSend:     t.localSend,
+		methodMailbox:  t.localVisit,
 	}
 }
 

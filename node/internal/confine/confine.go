@@ -44,7 +44,7 @@ var methods = map[string]methodCheck{
 
 	// The tasks of others.
 	"task": nil, "wait": nil, "waitany": nil, "log": nil, "items": nil, "stack": nil, "progress": nil, "nudge": nil,
-	"output": nil, "send": nil,
+	"output": nil, "send": nil, "mailbox": nil,
 	// Other nodes, secrets, and what only an API with the whole excerpt needs.
 	"name": nil, "report": nil, "secrets": nil, "tokenkey": nil, "apply": nil, "applied": nil, "envindex": nil,
 	"pools": nil, "blob.keep_to_read": nil, "blob.follow": nil,
