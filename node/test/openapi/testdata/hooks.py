@@ -37,6 +37,8 @@ def no_internal_error(ctx, response, case):
 @schemathesis.hook
 def before_call(ctx, case, kwargs):
     """Lets every second request name objects that exist, and have few options, so that it may be valid."""
+    if case.path == "/mailboxes/{name}" and isinstance(case.body, dict) and case.body.get("wait") is True:
+        case.body = {**case.body, "wait": False}  # each would take 5 s
     sent[case.operation.label] += 1
     if sent[case.operation.label] % 2 == 0:
         return
