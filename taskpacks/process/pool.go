@@ -146,6 +146,7 @@ func (p *Pool) getOnce(ctx context.Context, log io.Writer, k kind, req *Request)
 func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind, req *Request) (_ *worker, err error) {
 	spec := workers.Spec{
 		Spec: launch.NewSpec(ctx, p.program), Account: k.account, Concurrency: k.concurrency, Loading: turn.holdWhileBusy,
+		Echo: req.RunsCode && k.concurrency == 0,
 	}
 	spec.Resources = k.Resources
 	spec.Env = slices.Concat(k.env(), spec.Env) // the runner's own variables, such as PATH, count more

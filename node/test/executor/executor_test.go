@@ -60,7 +60,9 @@ func TestCallerWithAnotherPython(t *testing.T) {
 func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	files := []string{"differences.py", "engine.py", "futures.py", "interface.py", "large.py", "programs.py"}
+	files := []string{
+		"differences.py", "engine.py", "futures.py", "interface.py", "large.py", "printing.py", "programs.py",
+	}
 	for _, file := range files {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()

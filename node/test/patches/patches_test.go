@@ -45,7 +45,7 @@ var patches = []struct{ kinds, module, names string }{
 	{scripts, "watcher", "Popen._execute_child"},
 	{scripts, "value", "_Environ._data"},
 
-	{pools, "executor", "Output.write"},
+	{pools, "output", "Output.write"},
 	{pools, "sockets", "socket.connect"},
 	{pools, "value", "multiprocessing.process._parent_process"},
 	{"folder", "folder_copy", "FileFinder._fill_cache FastPath.children"},

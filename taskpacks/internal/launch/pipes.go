@@ -114,9 +114,10 @@ func tryReadFD(fd uintptr, p []byte) int {
 
 // Copier passes all output of a pipe to a writer that does not fail.
 type Copier struct {
-	in    *Reader
-	to    io.Writer
-	Ended chan struct{} // closed when run has read all output
+	in         *Reader
+	to         io.Writer
+	beforeRead func()        // runs before any output leaves the pipe; may be nil
+	Ended      chan struct{} // closed when run has read all output
 
 	mu  sync.Mutex // held from reading output until it has been written
 	buf []byte     // guarded by mu
@@ -170,6 +171,12 @@ func (c *Copier) Drain() {
 
 // copyOnce returns what tryReadFD does. mu is held.
 func (c *Copier) copyOnce(fd uintptr) int {
+	if c.beforeRead != nil {
+		if unread, _ := unix.IoctlGetInt(int(fd), IoctlUnread); unread == 0 {
+			return -1
+		}
+		c.beforeRead()
+	}
 	n := tryReadFD(fd, c.buf)
 	if n > 0 {
 		c.to.Write(c.buf[:n])
@@ -186,10 +193,12 @@ type LogPipe struct {
 	*Copier                   // writes to the LogPipe
 	LogIdle func(text string) // receives output between calls
 	keep    int               // limits tail, in bytes
+	streams []*Copier         // of Echo
 
 	call     io.Writer // the log of the running call; nil between calls; guarded by mu
 	tail     []byte    // the end of the call's output; guarded by mu
 	idleLeft int       // how many bytes LogIdle may still receive before the next call; guarded by mu
+	echoed   [2][]byte // what the worker has not asked for, from each of the streams; guarded by mu
 }
 
 // NewLogPipe returns a LogPipe that keeps the last keep bytes of each call's output.
@@ -210,6 +219,7 @@ func (l *LogPipe) StartCall(w io.Writer) {
 // FinishCall forwards the output so far, and detaches the call's log. It returns the end of the
 // call's output.
 func (l *LogPipe) FinishCall() string {
+	l.takeEcho()
 	l.Hold()
 	defer l.mu.Unlock()
 	l.call, l.idleLeft = nil, MaxIdleLog

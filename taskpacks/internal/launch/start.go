@@ -114,8 +114,8 @@ type Process struct {
 	shows   bool // see sandbox.Plan.Shows
 }
 
-// Start runs a program. files become its descriptors 0, 1, 2 and so on. Start closes the process's ends of the pipes
-// in this process. If it fails, it closes all of them. The caller must have called BeginCall.
+// Start runs a program. files become its descriptors 0, 1, 2 and so on, unless nil. Start closes the process's ends of
+// the pipes in this process. If it fails, it closes all of them. The caller must have called BeginCall.
 func (s *Starter) Start(p Spec, pipes *Pipes, files ...*os.File) (started *Process, err error) {
 	defer func() {
 		for _, f := range pipes.theirs {

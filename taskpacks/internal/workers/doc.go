@@ -33,6 +33,10 @@
 // At any time, even during a call, the node may send a byte on descriptor 5 to ask for a stack
 // trace. The worker answers on descriptor 6 with the text and a zero byte.
 //
+// A worker with the variable _PYTASKS_ECHO may use descriptors 8 and 9 as its standard output and standard error. The
+// node logs their text and keeps a copy. Before it reads any, it sends a byte on 10, so a worker that finds 8, 9 and
+// then 10 empty has nothing to ask for. The node repeats each line from 11 on 12, followed by both texts in hex.
+//
 // A worker for calls with a Request.Concurrency finds that number in the variable _PYTASKS_CONCURRENCY. After it is
 // ready, each frame in either direction has five more bytes in front: the number of the call, big endian, and a kind.
 //

@@ -22,6 +22,7 @@ type Spec struct {
 	launch.Spec
 	Account     string // whose ~/.cache it has; "" unless each user has their own
 	Concurrency int    // 0 if it runs one call at a time
+	Echo        bool   // it can ask for what it has printed
 
 	// Loading runs in the background while the process loads its program. Its ctx ends with that.
 	Loading func(ctx context.Context, pid int)
@@ -127,21 +128,25 @@ func startProcess(ctx context.Context, cfg *Config, spec Spec, from origin, log 
 	output, childOutput := pipes.FromProcess()
 	childFD5, stackRequests := pipes.ToProcess()
 	stacks, childFD6 := pipes.FromProcess()
-	files := []*os.File{cfg.Null, childOutput, childOutput, childFD3, childFD4, childFD5, childFD6}
-	if from.socket != nil {
-		files = append(files, from.socket)
+	files := []*os.File{cfg.Null, childOutput, childOutput, childFD3, childFD4, childFD5, childFD6, from.socket}
+	w.log = launch.NewLogPipe(output, maxCrashOutput, func(text string) {
+		cfg.Log.Debug("a worker printed between calls", "bytes", len(text)) // the text may contain API keys
+	})
+	loops := []func(){w.log.Run, w.cleanUp}
+	if spec.Echo {
+		theirs, more := w.log.Echo(&pipes)
+		files, loops = append(files, theirs...), append(loops, more...)
+		program.Env = append(slices.Clip(program.Env), "_PYTASKS_ECHO=1")
 	}
 	if w.Process, err = cfg.Start(program, &pipes, files...); err != nil {
 		return nil, err
 	}
 	w.requests, w.fd4, w.answers = requests, answers, bufio.NewReaderSize(answers, 4<<10)
 	w.stack = newStackPipes(stackRequests, stacks.File)
-	w.log = launch.NewLogPipe(output, maxCrashOutput, func(text string) {
-		cfg.Log.Debug("a worker printed between calls", "bytes", len(text)) // the text may contain API keys
-	})
 	w.log.StartCall(log)
-	cfg.Groups.Go(w.log.Run)
-	cfg.Groups.Go(w.cleanUp)
+	for _, loop := range loops {
+		cfg.Groups.Go(loop)
+	}
 	return w, nil
 }
 

@@ -162,6 +162,7 @@ class Worker(runtime.Runtime):
 
             return SharedWorker(self.pack, int(os.environ.pop("_PYTASKS_CONCURRENCY"))).serve()
         self.channel, self.stack_pipes = Channel(3, 4), Channel(5, 6)
+        self.echo_pipes = Channel(*range(8, 13) if os.environ.pop("_PYTASKS_ECHO", "") else ())
         self.stack_thread = StackThread(self.stack_pipes.fds, self.read_stack)
         os.register_at_fork(after_in_child=self.after_fork)
         _signal.signal(_signal.SIGINT, self.stop)

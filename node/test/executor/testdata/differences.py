@@ -23,7 +23,7 @@ LOOKUPS = {  # what a call does, and the warning
     "os.access('in.txt', os.R_OK)": "looked for in.txt, ",
     "Path('old.tmp').unlink(missing_ok=True)": "cannot delete old.tmp",
     "Path('result.txt').write_text('x')": "wrote files .*: result.txt",
-    "os.system('wc -l < in.txt > /dev/null')": "looked for in.txt, ",
+    "os.system('wc -l 2> /dev/null < in.txt > /dev/null')": "looked for in.txt, ",
     "__import__('subprocess').run(['ls', 'data'], capture_output=True)": "looked for data, ",
     "__import__('subprocess').run('test -n \"$MODE\"', shell=True)": "variable MODE, ",
 }

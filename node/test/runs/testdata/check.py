@@ -378,7 +378,8 @@ class EachWay(Resumed, Cancel):
         self.assertCounts("SUCCESS", total=3, done=3)
 
     def test_output_of_reused_calls(self):
-        self.write(program(top="def say(n):\n    print(n)", body="""
+        top = "import os\ndef say(n):\n    os.write(1, b'%d ' % n) if n % 3 else print(n)"
+        self.write(program(top=top, body="""
             with pytasks.Executor(1, run=sys.argv[1]) as pool:
                 list(pool.map(say, range(int(sys.argv[2]), int(sys.argv[3]))))
             """))

@@ -10,9 +10,8 @@ import logging
 import os
 import pickle
 import sys
-import threading
 import time
-from binascii import b2a_base64, crc32
+from binascii import crc32
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from pytasks import Permanent, TaskStopped, stored
@@ -32,6 +31,7 @@ from ..base.errors import describe_error
 from ..base.timing import timing
 from ..checks.sockets import Sockets
 from ..values.results import ResultFiles
+from .output import MAX_LIVE, QUIET, Live, Observer
 
 LINE = logging.Formatter(logging.BASIC_FORMAT)  # for the task's log
 
@@ -40,9 +40,9 @@ class Loggers:
     """Gives this worker the loggers of its caller, as a forked process has them. The handlers stay with the caller,
     because they write to its files and streams, so the records travel."""
 
-    def __init__(self, script: str, send: Callable[[bytes], None], process_name: str) -> None:
+    def __init__(self, script: str, observer: Observer, process_name: str) -> None:
         """script is the name of the module that is __main__ in the caller."""
-        self.script, self.send, self.process_name = script, send, process_name
+        self.script, self.observer, self.process_name = script, observer, process_name
         self.known: Dict[str, Logger] = {}
         self.last: Any = None  # the latest record in the task's log
 
@@ -90,10 +90,11 @@ class Forwarder(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            line = LINE.format(record)  # also sets message and exc_text
+            observer, line = self.loggers.observer, LINE.format(record)  # also sets message and exc_text
             if self.loggers.last is not record:
                 self.loggers.last = record
-                os.write(2, (line + "\n").encode(errors="backslashreplace"))
+                observer.collect()
+                os.write(observer.worker.process.files[2], (line + "\n").encode(errors="backslashreplace"))
             attributes = {name: as_data(value) for name, value in vars(record).items() if name != "args"}
             attributes.update(msg=record.message, args=None, exc_info=None)
             if record.processName == "MainProcess":  # nobody has imported multiprocessing
@@ -101,7 +102,7 @@ class Forwarder(logging.Handler):
             # A library that is imported only now adds the handler that it has also added in the caller.
             others = logging.getLogger(self.logger).handlers if self.logger else []
             is_printed = any(type(handler) is logging.StreamHandler for handler in others)
-            self.loggers.send(pickle.dumps((self.logger, is_printed, attributes), PROTOCOL))
+            observer.add_record(pickle.dumps((self.logger, is_printed, attributes), PROTOCOL))
         except Exception:
             self.handleError(record)
 
@@ -117,103 +118,8 @@ def as_data(value: Any, depth: int = 4) -> Any:
     return str(value)
 
 
-MAX_OUTPUT = 8 << 20  # of one task, in bytes
-FIRST_FAILURES = 2  # see is_failing
-MAX_LIVE = 1 << 20  # so many of them are also sent while the task runs
-QUIET = 0.25  # a request to an open task sends none for so many seconds, because that would end the task
-BURST, PAUSE = 1000, 0.2  # after so many writes, they are sent only once in so many seconds
-
-
-class Live:
-    """Yields the output of a task for a caller that shows it at once. What it cannot send now goes with the next."""
-
-    def __init__(self, worker: Any, delay: float) -> None:
-        self.worker, self.attempt, self.lock = worker, worker.call.attempt, threading.Lock()
-        self.begins_at, self.alarm = time.monotonic() + delay, worker.calls.output_alarm
-        self.index = self.offset = 0  # of the first byte that it has not sent
-        self.times, self.sent_at = 0, 0.0
-
-    def send(self, output: List[Tuple[int, bytearray]]) -> None:
-        worker = self.worker
-        if self.times >= BURST and time.monotonic() - self.sent_at < PAUSE:
-            return
-        # A signal handler may print while its thread is sending.
-        if worker.forked or worker.writing or worker.is_leftover() or not self.lock.acquire(blocking=False):
-            return
-        try:
-            if time.monotonic() < self.begins_at:
-                self.alarm.set(self.begins_at, functools.partial(self.send, output))
-                return
-            self.times, self.sent_at = self.times + 1, time.monotonic()
-            while True:
-                is_last, (fd, data) = self.index == len(output) - 1, output[self.index]
-                part = data[self.offset:]
-                if part:
-                    worker.send('{"item":[%d,%d,"%s"]}' % (self.attempt, fd, b2a_base64(part, newline=False).decode()))
-                if is_last:
-                    self.offset += len(part)
-                    return
-                self.index, self.offset = self.index + 1, 0
-        finally:
-            self.lock.release()
-
-
-class Observer:
-    """Notes what the calls print and which random numbers they draw, so that their caller learns of it."""
-
-    def __init__(self) -> None:
-        self.is_on = False
-        self.output: List[Tuple[int, bytearray]] = []
-        self.size = 0
-        self.live: Optional[Live] = None
-        self.outward: Any = None
-        for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
-            # Handlers of logging keep the stream, so replacing sys.stderr would miss them.
-            patches.wrap(stream.buffer, "write", self.write, fd)
-
-    def start(self, live: Optional[Live]) -> None:
-        self.is_on, self.output, self.size, self.live = True, [], 0, live
-
-    def stop(self) -> List[Tuple[int, bytes]]:
-        """Returns the output with its file descriptors."""
-        for stream in sys.stdout, sys.stderr:
-            try:
-                stream.flush()
-            except Exception:
-                pass  # the call has closed or replaced it
-        self.is_on = False
-        output = [(fd, bytes(data)) for fd, data in self.output]
-        if self.size >= MAX_OUTPUT:
-            output.append((2, b"\npytasks: the output of a task is cut off after %d MiB\n" % (MAX_OUTPUT >> 20)))
-        return output
-
-    def write(self, fd: int, write: Callable[[Any], int], data: Any) -> int:
-        count = size = write(data)
-        if self.is_on and count:
-            if self.size < MAX_OUTPUT:
-                written = bytes(data)[:min(count, MAX_OUTPUT - self.size)]
-                if self.outward is not None and self.outward.encoded.search(written):
-                    written = self.outward.of_bytes(written)
-                    size = len(written)
-                if not self.output or self.output[-1][0] != fd:
-                    self.output.append((fd, bytearray()))
-                self.output[-1][1].extend(written)
-            self.size += size
-            if self.live is not None and self.size < MAX_LIVE and written.endswith(b"\n"):
-                self.live.send(self.output)
-        return count
-
-    def add_record(self, data: bytes) -> None:
-        if self.is_on:
-            data = data if self.outward is None else self.outward.of_pickle(data)
-            if self.size < MAX_OUTPUT:
-                self.output.append((RECORD, bytearray(data)))
-            self.size += len(data)
-            if self.live is not None and self.size < MAX_LIVE:
-                self.live.send(self.output)
-
-
 NAME = "PytasksWorker-%d"
+FIRST_FAILURES = 2  # see is_failing
 # After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.
 ENOUGH_BYTES = 8 << 20
 LAST_BYTES = 1 << 20  # the same after one result of this size, because only the last one travels without being copied
@@ -274,8 +180,8 @@ class Process:
     """What lasts from one task of an Executor to the next."""
 
     def __init__(self, worker: Any) -> None:
-        self.worker, self.observer, self.sockets = worker, Observer(), Sockets()
-        self.tasks, self.report_alarm, self.output_alarm = 0, Alarm(), Alarm()
+        self.worker, self.observer, self.sockets = worker, Observer(worker), Sockets()
+        self.tasks, self.report_alarm = 0, Alarm()
         self.is_initialized = False
         self.inherited = Applied()
         self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
@@ -286,13 +192,13 @@ class Process:
         self.number = 0  # until begin
         self.child: Any = None  # what multiprocessing.current_process returns
         script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
-        self.loggers = Loggers(script, self.observer.add_record, "")
+        self.loggers = Loggers(script, self.observer, "")
         self.template_notes: Dict[str, List[str]] = {}  # for the first answer
 
     def begin(self) -> None:
         """Does what a template cannot do for its workers."""
         self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
-        self.observer.outward = translation("outward")
+        self.observer.begin(translation("outward"))
         patches.after_import("multiprocessing.process", self.become_child)
 
     def become_child(self, module: Any) -> None:
@@ -453,9 +359,8 @@ class Batch:
             seconds = self.run_calls()
         finally:
             output = observer.stop()
-            if (is_live or "reports" in self.envelope) and not self.worker.forked:
+            if "reports" in self.envelope and not self.worker.forked:
                 self.process.report_alarm.cancel()
-                self.process.output_alarm.cancel()
         if self.outward is not None and not {str, tuple}.isdisjoint(map(type, self.values)):
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
@@ -512,6 +417,8 @@ class Batch:
                 checks = False
                 self.note_change(", or set chunksize")
             values.append(self.run_call(arguments, renews=is_new_chunk or is_between and request.fresh))
+            if "ephemeral" not in self.envelope:  # no run resumes from such an answer
+                observer.collect()
             if observer.size:  # a run that is resumed may need only some of these calls
                 self.printed += [0] * (len(values) - 1 - len(self.printed)) + [observer.size]
         timing.stop_computing()

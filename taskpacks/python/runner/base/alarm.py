@@ -13,11 +13,11 @@ STEP = 0.25  # its thread looks this often, in seconds, and ends when it finds n
 class Alarm:
     def __init__(self) -> None:
         self.lock = allocate_lock()  # guards the following, and is held during the action
-        self.action: Optional[Callable[[], None]] = None
+        self.action: Optional[Callable[[], Optional[bool]]] = None
         self.at, self.has_thread = 0.0, False
 
-    def set(self, at: float, action: Callable[[], None]) -> None:
-        """Calls action in another thread when time.monotonic has passed at."""
+    def set(self, at: float, action: Callable[[], Optional[bool]]) -> None:
+        """Calls action in another thread when time.monotonic has passed at, and again while it returns True."""
         with self.lock:
             self.at, self.action = at, action
             if not self.has_thread:
@@ -33,7 +33,7 @@ class Alarm:
         while True:
             sleep(STEP)
             with self.lock:
-                action = self.action
-                if action is None or monotonic() > self.at:
-                    self.action, self.has_thread = None, False
-                    return action() if action else None
+                action, self.has_thread = self.action, False
+                if action is None or monotonic() > self.at and not action():
+                    return
+                self.has_thread = True

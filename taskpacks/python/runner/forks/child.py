@@ -22,7 +22,7 @@ from ..base.channel import move_away
 from ..calls.process import resource  # type: ignore[attr-defined]  # importing it anew would slow down each call
 from .hazards import walk
 
-MAX_MESSAGE, MAX_DESCRIPTORS = 1 << 16, 10
+MAX_MESSAGE, MAX_DESCRIPTORS = 1 << 16, 15
 PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, CAPABILITY_VERSION = 47, 4, 0x20080522
 LANDLOCK_RESTRICT_SELF, SECCOMP_SET_MODE_FILTER, RLIMIT_LOCKS = 446, 1, 10
 BUSY_FOR = 2.0  # a process that the node is starting may still have the template's listener, in seconds
@@ -77,10 +77,12 @@ class Forker:
         runtime.forks[:] = forks
 
     def become_worker(self, order: Dict[str, Any], fds: List[int]) -> None:
-        node = _socket.socket(fileno=fds[7])
+        worker = self.worker
+        olds = worker.process.files + worker.channel.fds + worker.stack_pipes.fds + worker.echo_pipes.fds
+        node = _socket.socket(fileno=fds[len(olds)])
         try:
-            self.enter(order, fds[8:], node)
-            self.take_pipes(fds[:7])
+            self.enter(order, fds[len(olds) + 1:], node)
+            self.take_pipes(fds, olds)
             self.worker.is_forking = True
             if os.fork():
                 os._exit(0)
@@ -141,11 +143,10 @@ class Forker:
         header = self.ctypes.create_string_buffer(struct.pack("Ii", CAPABILITY_VERSION, 0))
         self.libc.capset(header, bytes(24))  # a filter may refuse it, but then there is nothing to drop
 
-    def take_pipes(self, new: List[int]) -> None:
-        worker = self.worker
+    def take_pipes(self, new: List[int], olds: List[int]) -> None:
         for fd, old in zip(new, range(3)):
             os.dup2(fd, old)
-        for fd, old in zip(new, [*worker.process.files, *worker.channel.fds, *worker.stack_pipes.fds]):
+        for fd, old in zip(new, olds):
             os.dup2(fd, old, inheritable=False)
             os.close(fd)
 
