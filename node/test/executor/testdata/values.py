@@ -128,7 +128,7 @@ class ValuesTest(unittest.TestCase):
             self.assertEqual(future.result(), 2)
         else:
             self.assertIsInstance(future.exception(), pickle.PickleError)
-            self.assertRegex(str(future.exception()), "cloudpickle.*top level|top level.*cloudpickle")
+            self.assertRegex(str(future.exception()), "same version of Python.*top level")
         self.assertEqual(self.pool.submit(abs, -1).result(), 1)
 
 

@@ -21,6 +21,7 @@ class Slim:
 DRAWN, FIXED = Slim(draw()), Slim(1)
 STEPS = [0]
 def count(): return len(STEPS)
+def counter(start): return lambda: start + len(STEPS)
 def remember(step): STEPS.append(step)
 def compute(text): return eval(text, sys._getframe(1).f_globals)
 def noisy(fn):
@@ -29,6 +30,7 @@ def noisy(fn):
     def wrapper(*args): return noise + fn(*args)
     return wrapper
 """
+NO_CLOUDPICKLE = 'import sys; sys.modules["cloudpickle"] = sys.modules["joblib.externals.cloudpickle"] = None\n'
 INCLUDE_ALL = '# /// script\n# [tool.pytasks]\n# include = ["*.txt"]\n# ///\n'
 WITH_LIBRARY = """# /// script
 # [tool.pytasks]
@@ -348,17 +350,19 @@ if __name__ == "__main__":
 
     def test_without_cloudpickle(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
-sys.modules["cloudpickle"] = sys.modules["joblib.externals.cloudpickle"] = None
+import lab
+""" + NO_CLOUDPICKLE + """
 def times(k): return lambda: k
 STEPS, scaled = {"one": lambda: 1}, times(draw())
 @noisy
 def wrapped(): return 0
 def equal(): return STEPS["one"]() + scaled()
 if __name__ == "__main__":
-    same_call(equal)
-    print(error_of(same_call, wrapped))
+    lab.STEPS = [1, 2]
+    same_call(lambda: (equal(), wrapped()))
+    print(same_call(lab.counter(10)))
 """})
-        self.assertRegex(self.quiet("job.py"), "wrapped differs on a worker.*install cloudpickle")
+        self.assertEqual(self.quiet("job.py"), "12")
 
     def test_equal_objects_stay_connected(self):
         self.write({"job.py": HEAD + """
@@ -526,6 +530,49 @@ if __name__ == "__main__":
     def test_library_as_the_main_module(self):
         self.write({"site-packages/tool.py": HEAD + "SCALE = 3\ndef work(): return SCALE\nprint(same_call(work))"})
         self.assertEqual(self.quiet("-m", "tool", paths=["site-packages"]), "3")
+
+    def test_main_module_of_a_library_has_one_set_of_variables(self):
+        self.write({"site-packages/tool/__main__.py": NO_CLOUDPICKLE + """
+import dataclasses, pytasks
+__version__, SCALE, OFFSET = "1.2", 3, 0
+@dataclasses.dataclass
+class Point:
+    x: int
+def start(offset):
+    global OFFSET
+    OFFSET = offset
+def work(point): return Point(point.x * SCALE + OFFSET), __version__, __package__
+if __name__ == "__main__":
+    SCALE = int(sys.argv[1])
+    with pytasks.Executor(1, initializer=start, initargs=[100], run="library-main") as pool:
+        point, *names = pool.submit(work, Point(2)).result()
+        print(type(point) is Point, point.x, *names, pool.submit(lambda: SCALE + OFFSET).result())
+"""})
+        for scale, want in ("4", "True 108 1.2 tool 104"), ("5", "True 110 1.2 tool 105"):
+            self.assertEqual(self.quiet("-m", "tool", scale, paths=["site-packages"]), want)
+
+    def test_typed_program_without_cloudpickle(self):
+        self.assertEqual(self.quiet("-c", NO_CLOUDPICKLE + HEAD + """
+import dataclasses
+__version__, SCALE = 2, 3
+@dataclasses.dataclass
+class Point:
+    x: int
+    def scaled(self): return Point(self.x * SCALE * __version__)
+def work(point): return isinstance(point, Point) and point.scaled()
+print(same_call(work, Point(1)))
+"""), "Point(x=6)")
+
+    def test_inner_function_with_a_global_name(self):
+        maker = "def make(k):\n    global f\n    def f(): return k * SCALE\n"
+        self.write({"other.py": "SCALE = 1\n" + maker, "job.py": NO_CLOUDPICKLE + HEAD + maker + """
+import other
+if __name__ == "__main__":
+    SCALE, other.SCALE = 2, 3
+    make(5), other.make(7)
+    print(*same_call(lambda: (f(), other.f())))
+"""})
+        self.assertEqual(self.quiet("job.py"), "10 21")
 
     def test_module_reads_a_file_that_stays(self):
         self.write({"names.txt": "a b", "settings.py": """

@@ -33,6 +33,7 @@ NAMES = {
     "_program": ("_base.module_names", "NoSource"),
     "_program.expected": ("_program.expected", "Expected"),
     "_program.loader": ("_program.loader", "Missing"),
+    "_program.pickling": ("_program.pickling", "fill_class new_class"),
     "_program.state": ("_program.state", "marker"),
     "_program.views": ("_program.views", "view_of"),
     "_task": ("_api.task", "Attributes Task make_task"),

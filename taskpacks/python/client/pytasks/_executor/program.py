@@ -11,6 +11,7 @@ import functools
 import hashlib
 import json
 import os
+import re
 import sys
 import threading
 import types
@@ -34,7 +35,7 @@ from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, reduce_singleton
 from .._program.texts import sources_of
-from .._program.values import parts_of, secret_in
+from .._program.values import literal, parts_of, secret_in
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, DEFINITIONS, Chain
@@ -73,7 +74,7 @@ class Program:
         self.secrets = set(secrets)
         self.objects, self.main = objects, vars(sys.modules["__main__"])
         self.in_task = hasattr(runtime.runtime, "pack")
-        self.reach = Reach(is_own)
+        self.reach = Reach(sources.is_tracked)
         self.reach.add(objects)
         self.cell_count = len(self.main.get("In", ())) if not file_of(self.main) else 0
         self.block: list[ast.stmt] | None = None  # what has run below the main guard, if the worker imports the script
@@ -82,7 +83,7 @@ class Program:
         self.script: Any = None  # a Script; inside a task, calls use the release of that task
         if self.reach.scopes and is_own(self.main) and file_of(self.main):
             self.block = main_block(cell_of(file_of(self.main)), current_line(self.main))
-        self.origins = Origins(is_own, lambda scope: scope is not self.main or self.block is not None)
+        self.origins = Origins(sources.is_tracked, lambda scope: scope is not self.main or self.block is not None)
         self.origins.watch(self.reach.scopes.values())
         if not self.in_task:
             self.script = self.make_script()
@@ -123,11 +124,10 @@ class Program:
         return state
 
     def make_script(self) -> Any:
-        file = file_of(self.main) if is_own(self.main) else ""
-        source, plan = self.main_source(file)
-        name = file or NOTEBOOK + ".py"
+        source, plan = self.main_source(file_of(self.main))
+        name = file_of(self.main) or NOTEBOOK + ".py"
         if not is_own(self.main):  # as with pytest
-            others = [scope for scope in self.reach.scopes.values() if file_of(scope)]
+            others = [scope for scope in self.reach.scopes.values() if file_of(scope) and scope is not self.main]
             name = "calls.py" if not others else script.pack_name(file_of(others[0])) + "_calls.py"
         modules = [name for name in self.reach.scopes if name != "__main__"]
         modules += [module for module in map(module_name, self.objects) if module not in ("", "__main__")]
@@ -150,7 +150,7 @@ class Program:
 
     def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
         """Returns the worker's main module, and its plan for loader.Loader."""
-        if not is_own(self.main):
+        if not is_own(self.main) and "__main__" not in self.reach.scopes:
             return b"", {}
         source = self.origins.source(self.main)
         before = header_in(cell.text for cell in source.cells)
@@ -174,10 +174,23 @@ class Program:
         for cell in source.cells:
             done = [node for node in cell.body if line is None or node.lineno < line]
             found.add_registrations(done if self.block is None else self.block, cell, self.reach)
+        if not is_own(self.main) or "__main__" in pickling.without_source:
+            for name, value in self.special_variables().items():
+                found.write("%s = %s" % (name, value))
         text, places = found.text(before)
         absent = found.absent.keys() & found.needed  # not the others: a new script would mean new workers
         plan = {"optional": True, "places": places, "absent": sorted(absent)}
         return without_coding(text).encode(), plan
+
+    def special_variables(self) -> dict[str, str]:
+        """Returns expressions for what the main module's functions need of __version__ and the like. Reach skips these.
+        Relative imports need __package__, and Python warns if that contradicts __spec__."""
+        codes = [fn.__code__ for fn in self.reach.functions if fn.__globals__ is self.main]
+        names = {chain[0] for code in codes for chain in read_code(code)[0] if re.fullmatch("__.+__", chain[0])}
+        found = {name: literal(self.main[name]) for name in sorted(names & self.main.keys() - {"__name__"})}
+        if self.main.get("__package__"):
+            found.update(__package__=repr(self.main["__package__"]), __spec__="None")
+        return {name: text for name, text in found.items() if text}
 
     def is_given(self, name: str) -> bool:
         """Reports whether importing the main module sets a variable, and to the same code if it holds code."""
@@ -345,8 +358,9 @@ class CodeTracker:
         for name in folder_option.CHECKS.keys() - self.folders if not hasattr(runtime.runtime, "pack") else ():
             note_default_folder(file_of(main), name)
         is_typed = not file_of(main) and "In" not in main and not cells_of(main)  # python -c, or standard input
-        if not hasattr(runtime.runtime, "pack") and (is_typed or not is_own(main)):  # the second is python -m LIBRARY
-            pickling.without_source.add("__main__")
+        if not hasattr(runtime.runtime, "pack"):
+            pickling.without_source.update(["__main__"] if is_typed else [])
+            sources.tracked_libraries.update([] if is_own(main) else ["__main__"])  # python -m LIBRARY
 
     def knows(self, named: Iterable[Any]) -> bool:
         return all(self.has(obj) for obj in named)

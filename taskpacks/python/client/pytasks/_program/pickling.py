@@ -4,11 +4,15 @@ Functions, classes and modules go by name. Large parts stay outside the pickle, 
 
 from __future__ import annotations
 
+import abc
+import builtins
 import copyreg
 import functools
 import importlib
 import io
 import itertools
+import marshal
+import operator
 import os
 import pickle
 import re
@@ -28,6 +32,7 @@ from .._environment.versions import SEND_YOURS
 from .._values import reductions
 from .._values.buffers import Segments
 from .._values.files import File
+from .._values.reductions import Call
 from .._values.tensors import bytes_at, device_for, is_dense
 from .views import address_of, bounds_of, is_array, owner_of, view_of
 
@@ -405,8 +410,7 @@ def load(
     """Returns new copies of the values in a parcel. This runs whatever code the sender has chosen. texts keeps large
     strings and bytes for the next parcel, by the SHA-256 of their segment: they need no copy."""
     here = "on the cluster" if is_worker else "in your program"
-    if "python" in parcel.versions:
-        check_code(parcel.versions["python"], is_worker, here)
+    check_python(parcel.versions.get("python", PYTHON), is_worker)
     contents: Dict[Tuple[int, int], Any] = {}
     buffers, uses = [], dict.fromkeys((id(blob) for blob, _, _ in parcel.buffers), 0)
     for blob, offset, size in parcel.buffers:
@@ -441,17 +445,13 @@ def load(
     return values
 
 
-def check_code(python: str, is_worker: bool, here: str) -> None:
+def check_python(python: str, is_worker: bool) -> None:
     """Makes sure that compiled code can be loaded. That of another Python would crash this process."""
-    why: Optional[str] = None
     if python != PYTHON:
-        why = "your program has %s, and the cluster has %s" % ((python, PYTHON) if is_worker else (PYTHON, python))
-    elif find_cloudpickle() is None:
-        why = "cloudpickle is not installed " + here
-    if why:
         raise Incompatible(
-            "lambdas, and functions or classes inside of functions, need cloudpickle and the same version of Python on"
-            " both sides, but %s. Define them with def or class at the top level of a file instead" % why
+            "lambdas, and functions or classes inside of functions, need the same version of Python on both sides, but"
+            " your program has %s, and the cluster has %s. Define them with def or class at the top level of a file"
+            " instead" % ((python, PYTHON) if is_worker else (PYTHON, python))
         )
 
 
@@ -459,9 +459,19 @@ def check_code(python: str, is_worker: bool, here: str) -> None:
 
 # Lambdas, closures and local classes travel as compiled code. cloudpickle alone would copy the global variables of a
 # function for each call. Then a seeded generator would give every call the same number, and a cache would never be
-# used. So a function of the program gets the variables of its real module, which CodeTracker keeps current.
+# used. So a function of the program gets the variables of its real module, which CodeTracker keeps current. Nothing
+# does that for a library, so its function takes a copy of those that it reads.
+#
+# If cloudpickle is there, it takes the classes, and the functions of libraries.
 
 ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+BUILT_IN_TYPES = {id(getattr(types, name)): name for name in ("CellType", "FunctionType", "MappingProxyType")}
+HEAP_TYPE = 1 << 9  # the flag of classes that are not built in
+
+# All copies of a class that reach one process are the same class there, and the original if that is its home.
+class_keys: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
+classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+copied_classes: weakref.WeakSet[type] = weakref.WeakSet()  # those that came from another process
 
 
 def dump(
@@ -469,22 +479,21 @@ def dump(
     names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None, like_joblib: bool = False,
     format: int = stored.STABLE,
 ) -> Pickled:
-    """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name.
-    With like_joblib, it also takes what only cloudpickle does, such as the views of a dict."""
+    """Pickles values. It uses cloudpickle only if they need code. names has, by id, the numbers that go by their
+    name. With like_joblib, it also takes what only cloudpickle does, such as the views of a dict."""
+    def attempt(pickler: type) -> Pickled:
+        return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head, format)
+
     try:
-        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head, format)
-    except NeedsCode as err:
-        nameless = err.args[0]
+        return attempt(Pickler)
+    except NeedsCode:
+        pass
     except (pickle.PicklingError, TypeError):
-        if not like_joblib or cloud_pickler() is None:
+        if not like_joblib or find_cloudpickle() is None:
             raise
-    pickler = cloud_pickler()
-    if pickler is None:
-        raise pickle.PicklingError(
-            "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
-            ' cloudpickle. Without environment="local", the nodes need it, too' % nameless.__qualname__
-        )
-    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head, format)
+    is_unreadable = bool(copied_classes) and hasattr(runtime.runtime, "pack")  # the caller has no cloudpickle
+    cloudpickle = None if is_unreadable else find_cloudpickle()
+    return attempt(with_code(cloudpickle.CloudPickler if cloudpickle else pickle.Pickler))
 
 
 def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:
@@ -493,40 +502,116 @@ def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:
 
 
 @functools.lru_cache(maxsize=None)
-def cloud_pickler() -> Optional[type]:
-    cloudpickle = find_cloudpickle()
-    if cloudpickle is None:
-        return None
-    from .._source.sources import is_own
+def with_code(base: Any) -> type:
+    """Returns a class of pickler that also takes code without a name. base is that of pickle or cloudpickle."""
+    from .._source.sources import is_tracked
+    from .reach import reduce_singleton
 
-    base: Any = cloudpickle.CloudPickler
+    has_cloudpickle = base is not pickle.Pickler
 
-    class CloudPickler(Recorder, base):  # type: ignore[misc]
+    class CodePickler(Recorder, base):  # type: ignore[misc]
         versions: Dict[str, str] = {}
+
+        def begin(self, inspect: Optional[Inspect], format: int) -> None:
+            super().begin(inspect, format)
+            self.stand_ins: Dict[int, Any] = {}  # by the id of a cell or of globals, which functions may share
 
         def reducer_override(self, obj: Any) -> Any:
             if isinstance(obj, types.CodeType):
                 self.versions = {"python": PYTHON}
-                return with_file_name(obj, *base.dispatch_table[types.CodeType](obj))
-            return super().reducer_override(obj)
+                return reduce_code(obj)
+            reduced = super().reducer_override(obj)
+            if reduced is NotImplemented and not has_cloudpickle and not isinstance(obj, (type, types.FunctionType)):
+                return reduce_singleton(obj) or reduce_member(obj)  # globals_of may find a marker or a generator
+            return reduced
 
         def by_value(self, obj: Any) -> Any:
+            if id(obj) in BUILT_IN_TYPES:
+                return getattr, (types, BUILT_IN_TYPES[id(obj)])
             self.named.append(obj)
             self.versions = {"python": PYTHON}
             if isinstance(obj, types.FunctionType):
                 module = str(obj.__globals__.get("__name__"))
-                scope = getattr(sys.modules.get(module), "__dict__", None)
-                if scope is obj.__globals__ and is_own(obj.__globals__):
-                    return new_function, (obj.__code__, module), state_of(obj), None, None, set_state
-            return base.reducer_override(self, obj)
+                has_module = getattr(sys.modules.get(module), "__dict__", None) is obj.__globals__
+                if has_module and is_tracked(obj.__globals__):
+                    return self.reduce_function(obj, Call(vars, Call(import_module, module, "on the other side")))
+                if not has_cloudpickle:
+                    scope = self.stand_ins.setdefault(id(obj.__globals__), {"__builtins__": builtins})
+                    variables, modules = globals_of(obj)
+                    return self.reduce_function(obj, scope, Call(dict.update, scope, variables), modules)
+            return base.reducer_override(self, obj) if has_cloudpickle else reduce_class(obj)
 
-    return CloudPickler
+        def reduce_function(self, fn: types.FunctionType, scope: Any, *later: Any) -> Any:
+            """later is loaded when the function exists, so it may refer to the function."""
+            cells = tuple(self.stand_ins.setdefault(id(cell), Call(types.CellType)) for cell in fn.__closure__ or ())
+            state = *state_of(fn), *later
+            return types.FunctionType, (fn.__code__, scope, None, None, cells), state, None, None, set_state
+
+    return CodePickler
 
 
-def with_file_name(code: types.CodeType, rebuild: Any, arguments: Tuple[Any, ...]) -> Any:
-    """Puts back the name of the file, which newer releases of cloudpickle leave out. Tracebacks and pdb need it."""
-    at = [type(argument) for argument in arguments].index(str)  # in each Python, the first text of a CodeType
-    return rebuild, (*arguments[:at], code.co_filename, *arguments[at + 1:])
+def reduce_code(code: types.CodeType) -> Any:
+    """The constants and the file stay outside of marshal's bytes, so that a worker can translate their paths. Version 2
+    of marshal is the last whose bytes do not depend on reference counts."""
+    bare = marshal.dumps(code.replace(co_consts=(None,) * len(code.co_consts), co_filename=""), 2)
+    complete = operator.methodcaller("replace", co_consts=code.co_consts, co_filename=code.co_filename)
+    return complete, (Call(marshal.loads, bare),)
+
+
+def reduce_class(cls: Any) -> Any:
+    """The class starts empty, because its members may refer to it. Another metaclass may need to see them."""
+    if type(cls) not in (type, abc.ABCMeta) or not cls.__flags__ & HEAP_TYPE:
+        raise pickle.PicklingError(
+            "%s cannot be sent by its name: define it with class at the top level of a file, or install cloudpickle."
+            ' Without environment="local", the nodes need it, too' % cls.__qualname__
+        )
+    key = class_keys.setdefault(cls, os.urandom(16).hex())
+    classes[key] = cls
+    automatic = types.GetSetDescriptorType, types.MemberDescriptorType
+    members = {name: item for name, item in vars(cls).items() if type(item) not in automatic and name != "_abc_impl"}
+    if members.pop("__annotate_func__", None):  # from Python 3.14 on; its closure has the whole __dict__
+        members["__annotations__"] = sendable_annotations(cls)
+    body = {name: members.pop(name) for name in ("__module__", "__slots__", "__orig_bases__") if name in members}
+    arguments = key, type(cls), cls.__name__, cls.__bases__, dict(body, __qualname__=cls.__qualname__)
+    return new_class, arguments, members, None, None, fill_class
+
+
+def new_class(key: str, metaclass: Any, *arguments: Any) -> type:
+    if (cls := classes.get(key)) is None:
+        cls = classes[key] = metaclass(*arguments)
+        class_keys[cls] = key
+        copied_classes.add(cls)
+    return cls
+
+
+def fill_class(cls: type, members: Dict[str, Any]) -> None:
+    """A result must not change the program's own class."""
+    if cls in copied_classes:
+        set_state(cls, (members, {}))
+
+
+def reduce_member(obj: Any) -> Any:
+    """Reduces what classes contain, and pickle refuses or must not copy. The result may be NotImplemented."""
+    kind = type(obj)
+    if kind in (staticmethod, classmethod):
+        return kind, (obj.__func__,)
+    if kind is property:
+        return kind, (obj.fget, obj.fset, obj.fdel, obj.__doc__)
+    if issubclass(kind, types.MappingProxyType):
+        return kind, (dict(obj),)
+    markers = vars(sys.modules["dataclasses"]).items() if kind.__module__ == "dataclasses" else ()
+    return next(((getattr, (sys.modules["dataclasses"], name)) for name, one in markers if one is obj), NotImplemented)
+
+
+def globals_of(function: types.FunctionType) -> Tuple[Dict[str, Any], List[Any]]:
+    """Returns the global variables that a function or its imports read, and the modules that it names, such as a.b."""
+    from .reach import read_code
+
+    scope, chains = function.__globals__, [("__name__",), ("__package__",), *read_code(function.__code__)[0]]
+    paths = [[scope[name].__name__, *rest] for name, *rest in chains if isinstance(scope.get(name), types.ModuleType)]
+    names = (".".join(path[:end + 1]) for path in paths for end in range(1, len(path)))
+    modules = [module for module in map(sys.modules.get, names) if isinstance(module, types.ModuleType)]
+    return {name: scope[name] for name, *_ in chains if name in scope}, modules
 
 
 def cells_of(function: types.FunctionType) -> Dict[int, Any]:
@@ -545,11 +630,12 @@ def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, An
 
 
 def new_function(code: types.CodeType, module: str) -> Any:
+    """Only the pickles of releases up to 0.5.0 name it."""
     cells = tuple(types.CellType() for _ in code.co_freevars)
     return types.FunctionType(code, vars(import_module(module, "on the other side")), closure=cells)
 
 
-def set_state(function: Any, state: Tuple[Dict[str, Any], Dict[int, Any]]) -> None:
+def set_state(function: Any, state: Sequence[Any]) -> None:
     for name, value in state[0].items():
         setattr(function, name, value)
     for index, value in state[1].items():
@@ -601,7 +687,7 @@ def reduce_views(arrays: List[Any]) -> Tuple[Any, Dict[int, Any]]:
         interface = {"version": 3, "data": (start, False), "shape": (end - start,), "typestr": "|u1"}
         memory = sys.modules["numpy"].asarray(types.SimpleNamespace(__array_interface__=interface, owners=arrays))
     else:  # a buffer by itself would be written again for each view
-        memory = reductions.Call(memoryview, reductions.buffer_of(bytes_at(start, end - start, arrays)))
+        memory = Call(memoryview, reductions.buffer_of(bytes_at(start, end - start, arrays)))
     reduced = {}
     for array in arrays:
         offset = address_of(array) - start

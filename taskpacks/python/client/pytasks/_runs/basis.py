@@ -24,7 +24,7 @@ from .._program.reach import Reach, read_code
 from .._program.texts import constants_of, strings_in
 from .._program.values import reference_to
 from .._source.reachable import Reachable
-from .._source.sources import is_own
+from .._source.sources import is_tracked
 from .._source.statements import parse_again
 from .earlier import MARKS, FileState, files_at
 from .summary import Summary, summarize
@@ -70,7 +70,7 @@ class Basis:
     def read(
         self, script: Any, variables: Mapping[tuple[str, str], Summary], libraries: Mapping[str, str], has_objects: bool
     ) -> Iterator[tuple[str, object]]:
-        used, source, reach = self.used, source_of(script), Reach(is_own)
+        used, source, reach = self.used, source_of(script), Reach(is_tracked)
         left, more = dict(variables), [("", "")]
         while more:  # a variable may hold code, which may use more variables
             objects = list(used.named.values())

@@ -22,6 +22,7 @@ from .._base.notices import tell
 from .._engine.future import Future
 from .._program.comparison import rank
 from .._program.expected import Expected
+from .._program.pickling import HEAP_TYPE
 from .._program.reach import attributes_of, closure_of, read_code
 from .._program.texts import sources_of
 from .._program.values import reference_to
@@ -31,7 +32,6 @@ from .._values.tensors import is_dense
 
 LARGE = 2000  # a value with so many items has a digest of its own, which the calls that share it compute once
 MAX_PATH = 4096
-HEAP_TYPE = 1 << 9  # the flag of classes that are not built in
 NUMBERS = frozenset((type(None), bool, int, float))
 SIZED = frozenset((str, bytes, list, tuple, dict, set, frozenset))
 OF_PYTHON = ("__dict__", "__firstlineno__", "__slotnames__", "__weakref__", "_abc_impl")  # in the __dict__ of a class

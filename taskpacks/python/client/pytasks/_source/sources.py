@@ -147,6 +147,15 @@ def is_own(scope: Scope) -> bool:
     return isinstance(file, str) and not file.endswith(own_modules.COMPILED) and own_modules.is_own(file)
 
 
+def is_tracked(scope: Scope) -> bool:
+    """Reports whether pools send the definitions and the variables of a module. A worker cannot import a library that
+    runs as the main module, so they treat that like a script without a main guard."""
+    return is_own(scope) or scope.get("__name__") in tracked_libraries
+
+
+tracked_libraries: set[str] = set()  # has "__main__" once such a library has made a pool
+
+
 def loaded_scopes() -> list[Scope]:
     scopes = (getattr(module, "__dict__", None) for module in list(sys.modules.values()) if type(module) is type(sys))
     return list({id(scope): scope for scope in scopes if scope and "__name__" in scope}.values())
