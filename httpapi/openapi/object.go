@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+
+	"pytasks/taskpacks/rawjson"
 )
 
 // Object is a JSON object that keeps its members in order.
@@ -98,51 +100,40 @@ func isPlain(s string) bool {
 // Parse reads a JSON text. Objects become Object, arrays []any, and numbers json.Number.
 func Parse(text []byte) (any, error) {
 	d := json.NewDecoder(bytes.NewReader(text))
-	d.UseNumber()
-	v, err := parseValue(d)
-	if err != nil {
+	var value json.RawMessage
+	if err := d.Decode(&value); err != nil {
 		return nil, err
 	}
 	if _, err := d.Token(); err != io.EOF {
 		return nil, fmt.Errorf("more than one JSON value")
 	}
-	return v, nil
+	return parseValue(value), nil
 }
 
-func parseValue(d *json.Decoder) (any, error) {
-	token, err := d.Token()
-	if err != nil {
-		return nil, err
-	}
-	switch token {
-	case json.Delim('{'):
+// parseValue is Parse for a valid text without white space around it.
+func parseValue(text []byte) any {
+	switch text[0] {
+	case '{':
 		object := Object{}
-		for d.More() {
-			name, err := d.Token()
-			if err != nil {
-				return nil, err
-			}
-			value, err := parseValue(d)
-			if err != nil {
-				return nil, err
-			}
-			object = object.With(name.(string), value)
+		for name, value := range rawjson.Members(text) {
+			object = object.With(string(name), parseValue(value))
 		}
-		_, err := d.Token()
-		return object, err
-	case json.Delim('['):
+		return object
+	case '[':
 		list := []any{}
-		for d.More() {
-			value, err := parseValue(d)
-			if err != nil {
-				return nil, err
-			}
-			list = append(list, value)
+		for value := range rawjson.Elements(text) {
+			list = append(list, parseValue(value))
 		}
-		_, err := d.Token()
-		return list, err
+		return list
+	case '"':
+		plain, _ := rawjson.Text(text)
+		return string(plain)
+	case 't', 'f':
+		return text[0] == 't'
+	case 'n':
+		return nil
 	}
-	return token, nil
+	return json.Number(text)
 }
 
 // MustParse is Parse for constants. It panics if text is not valid JSON.

@@ -40,13 +40,16 @@ func (s *Submitter) MaySendTo(t *fsm.Task) *problem.Problem {
 	return s.mayRun(&taskpacks.Spec{Name: t.Type, RunsCode: true}, t.Release)
 }
 
+// IsCall reports whether a task runs calls of a pool, or a command of exec.
+func (r *Rules) IsCall(t *fsm.Task) bool {
+	return !t.Program && strings.HasPrefix(t.Type, fsm.PackOf(t.Type)+".call.") && r.RunsCode(t.Type, t.Release)
+}
+
 // MayUseMailbox returns nil if the caller may send requests to their own mailboxes as a call, or else answer them as
 // a program. Each side unpickles what the other sends.
 func (s *Submitter) MayUseMailbox(ctx context.Context, asCall bool) *problem.Problem {
-	t := s.Task
-	isCall := t != nil && !t.Program && strings.HasPrefix(t.Type, fsm.PackOf(t.Type)+".call.")
 	switch {
-	case asCall && !(isCall && s.rules.RunsCode(t.Type, t.Release)):
+	case asCall && (s.Task == nil || !s.rules.IsCall(s.Task)):
 		return problem.Forbidden("Only a running call of a pool can send a request to a mailbox.")
 	case !s.OwnerSendsCode && !s.Caller.May(auth.PacksWrite), !s.MayStore() && !s.Caller.Submits, s.APIKey.GetReadOnly():
 		return problem.Forbidden("A mailbox needs the scope `" + auth.PacksWrite + "`, and the right to submit tasks.")

@@ -53,8 +53,7 @@ func (a *siteAPI) sendDocument(c *rest.Call, swagger bool) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := c.Header()
-	h.Add("Vary", "Authorization")
+	c.Header().Add("Vary", "Authorization")
 	return sendFile(c, f)
 }
 
@@ -86,8 +85,9 @@ func (d *describer) document(s *rest.Server, catalog admit.Catalog, kind documen
 }
 
 func writeDocument(s *rest.Server, catalog admit.Catalog, kind documentKind) ([]byte, error) {
-	info := openapi.Info{
-		Title: "pytasks API", Version: s.Version, Description: introduction, Tags: slices.Clone(tags),
+	info := openapi.Info{Title: "pytasks API", Version: s.Version, Description: introduction}
+	for _, g := range groups {
+		info.Tags = append(info.Tags, openapi.Tag{Name: g.tag})
 	}
 	schemas := &openapi.Schemas{}
 	var ops []openapi.Operation
@@ -317,40 +317,31 @@ func jsonContent(schema any) []openapi.Content {
 	return []openapi.Content{{Type: "application/json", Schema: schema}}
 }
 
-// tags are the groups of operations on the documentation page.
-var tags = []openapi.Tag{
-	{Name: "Tasks"}, {Name: "Runs"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"},
-	{Name: "Ledgers"}, {Name: "Users and tokens"},
-	{Name: "Cluster"}, {Name: "Health"}, {Name: "Python client"}, {Name: "Documentation"},
+// groups are the groups of operations on the documentation page, each with the first parts of its paths.
+var groups = []struct {
+	tag   string
+	paths []string
+}{
+	{"Tasks", []string{"task", "tasks", "run", "files", "folders", "uploads", "limits", "mailboxes"}},
+	{"Runs", []string{"runs", "usage"}},
+	{"Workflows", []string{"workflows"}},
+	{"Schedules", []string{"schedules"}},
+	{"Events", []string{"events", "webhooks"}},
+	{"Packs", []string{"packs", "env", "environments"}},
+	{"Ledgers", []string{"ledgers"}},
+	{"Users and tokens", []string{"whoami", "token", "protected", ".well-known", "keys", "apikeys", "users", "audit"}},
+	{"Cluster", []string{"cluster", "nodes", "snapshot", "stats", "authority", "invitations"}},
+	{"Health", []string{"ping", "livez", "readyz", "metrics"}},
+	{"Python client", []string{"simple"}},
+	{"Documentation", []string{"", "docs", "openapi.json", "swagger.json", "ui"}},
 }
 
 func tagOf(pattern string) string {
 	first, _, _ := strings.Cut(pattern[1:], "/")
-	switch first {
-	case "task", "tasks", "run", "files", "folders", "uploads", "limits", "mailboxes":
-		return "Tasks"
-	case "runs", "usage":
-		return "Runs"
-	case "ledgers":
-		return "Ledgers"
-	case "workflows":
-		return "Workflows"
-	case "schedules":
-		return "Schedules"
-	case "events", "webhooks":
-		return "Events"
-	case "packs", "env", "environments":
-		return "Packs"
-	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "users", "audit":
-		return "Users and tokens"
-	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations":
-		return "Cluster"
-	case "ping", "livez", "readyz", "metrics":
-		return "Health"
-	case "simple":
-		return "Python client"
-	case "", "docs", "openapi.json", "swagger.json", "ui":
-		return "Documentation"
+	for _, g := range groups {
+		if slices.Contains(g.paths, first) {
+			return g.tag
+		}
 	}
 	return ""
 }

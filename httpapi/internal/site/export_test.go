@@ -8,4 +8,3 @@ var AcceptsGzip = acceptsGzip
 var InlineScript = inlineScript
 var LoadDashboard = loadDashboard
 var TagOf = tagOf
-var Tags = tags

@@ -50,12 +50,6 @@ var docsFS embed.FS
 
 // docsFiles returns the files of the documentation page by name: our own, and those of Swagger UI.
 var docsFiles = sync.OnceValue(func() map[string]*file {
-	must := func(data []byte, err error) []byte {
-		if err != nil {
-			panic(err) // the files are part of the program
-		}
-		return data
-	}
 	files := map[string]*file{}
 	for _, name := range []string{"index.html", "start.js", "start.css"} {
 		files[name] = newFile(must(docsFS.ReadFile("docs/"+name)), contentTypeOf(name))
@@ -187,7 +181,7 @@ var inlineScript = regexp.MustCompile(`(?s)<script>(.*?)</script>`)
 var loadDashboard = sync.OnceValue(func() *dashboardFiles {
 	d := &dashboardFiles{files: map[string]*file{}}
 	var tags, modules []string
-	must(fs.WalkDir(dashboardFS, "dashboard", func(path string, e fs.DirEntry, err error) error {
+	err := fs.WalkDir(dashboardFS, "dashboard", func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
@@ -196,7 +190,10 @@ var loadDashboard = sync.OnceValue(func() *dashboardFiles {
 		d.files[name] = newFile(content, contentTypeOf(name))
 		tags = append(tags, d.files[name].etag[0])
 		return err
-	}))
+	})
+	if err != nil {
+		panic(err) // the files are part of the program
+	}
 	for next := []string{"main.js", "pages/overview.js"}; len(next) > 0; next = next[1:] {
 		for _, m := range importedModule.FindAllSubmatch(d.files[next[0]].plain, -1) {
 			tag := `<link rel="modulepreload" href="ui/VERSION/lib/` + string(m[1]) + `">`
@@ -217,10 +214,11 @@ var loadDashboard = sync.OnceValue(func() *dashboardFiles {
 	return d
 })
 
-func must(err error) {
+func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err) // the files are part of the program
 	}
+	return v
 }
 
 // dashboardPage is GET /.

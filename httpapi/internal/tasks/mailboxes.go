@@ -20,7 +20,7 @@ type Mailboxes interface {
 
 // MailboxVisit is what a call or a program brings to a mailbox. Nodes send it as JSON.
 type MailboxVisit struct {
-	Owner, Name string
+	Owner, Name string               // the name ends with the result of programOf
 	Key         fsm.Key              // of the call's task
 	Request     *wire.MailboxRequest // nil for a program
 	wire.MailboxReplies
@@ -54,9 +54,33 @@ func (a *API) useMailbox(isCall bool) func(*rest.Call) (any, error) {
 		case !ok:
 			return nil, rest.ErrNoPath
 		}
+		program, err := a.programOf(c)
+		if err != nil {
+			return nil, err
+		}
+		v.Name += "/" + program
 		answer, err := mailboxes.Visit(c.Request.Context(), v)
 		return c.JSON(http.StatusOK, answer), err
 	}
+}
+
+// programOf returns the id of the nearest task at or above the caller that is no call of a pool, or "" if a user has
+// started them all. Each has its own mailboxes: the task of somebody else's pack may read its owner's tasks, and so
+// their names, but must not send pickles to its owner's program.
+func (a *API) programOf(c *rest.Call) (id string, err error) {
+	t := c.Task
+	for t != nil && a.Rules.IsCall(t) {
+		if t.Parent == "" {
+			return "", nil
+		}
+		if t, err = a.Tasks.Task(c.Context(), t.Parent, rest.Default); err != nil {
+			return "", err
+		}
+	}
+	if t != nil {
+		id = t.ID()
+	}
+	return id, nil
 }
 
 func isBadMessage(m wire.MailboxMessage) bool {

@@ -51,6 +51,8 @@ func mailboxSetup(t *testing.T, level uint32) (*apitest.Setup, *fakeMailboxes) {
 		"call": {Type: "lab.call.f", Owner: "ann"}, "program": {Type: "lab.call.f", Owner: "ann", Program: true},
 		"plain": {Type: "lab.main.f", Owner: "ann"}, "celery": {Type: "lab.celery.f", Owner: "ann"},
 		"listed": {Type: "lab.call.listed", Owner: "ann"}, "bobs": {Type: "lab.main.f", Owner: "bob"},
+		"inner": {Type: "lab.call.f", Owner: "ann", Parent: "call"}, "ofPlain": {Type: "lab.call.f", Owner: "ann", Parent: "plain"},
+		"deep": {Type: "lab.call.f", Owner: "ann", Parent: "ofPlain"},
 	} {
 		task.Key, task.CustomId, task.Release = make([]byte, len(fsm.Key{})), id, "1"
 		task.Status, task.Attempt, task.OwnerEpoch = fsm.Status_STARTED, 2, 5
@@ -102,6 +104,18 @@ func TestMailboxPermissions(t *testing.T) {
 	}
 }
 
+// TestMailboxesOfATask: the calls below an ordinary task reach that task, and never the program of its owner.
+func TestMailboxesOfATask(t *testing.T) {
+	s, boxes := mailboxSetup(t, fsm.Level6)
+	for task, want := range map[string]string{
+		"call": "box/", "inner": "box/", "plain": "box/plain", "ofPlain": "box/plain", "deep": "box/plain", "program": "box/program",
+	} {
+		if w := s.Do("POST", "/mailboxes/box", `{}`, "Authorization", "Bearer task-"+task); w.Code != 200 || boxes.last.Name != want {
+			t.Errorf("%s: got %d and the mailbox %q, want %q", task, w.Code, boxes.last.Name, want)
+		}
+	}
+}
+
 func TestMailboxBodies(t *testing.T) {
 	s, boxes := mailboxSetup(t, fsm.Level6)
 	message := func(id string, size int) string {
@@ -128,7 +142,7 @@ func TestMailboxBodies(t *testing.T) {
 			t.Errorf("case %d: got %d %s, want %d", i, w.Code, w.Body, c.want)
 		}
 	}
-	if r := boxes.last.Request; boxes.last.Name != long || r.ID != long || r.Task != "call" || r.Attempt != 2 {
+	if r := boxes.last.Request; boxes.last.Name != long+"/" || r.ID != long || r.Task != "call" || r.Attempt != 2 {
 		t.Errorf("got %s from %s, attempt %d, want the sender from the token", r.ID, r.Task, r.Attempt)
 	}
 }

@@ -112,7 +112,7 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/mailboxes/:name", Needs: rest.AnyToken, Handle: a.useMailbox(false),
 			ID: "answerCalls", Summary: "As the program of a pool, reply to its calls, and get their next requests",
-			Doc:  "Each user has their own mailboxes, which store nothing. You need the right to send the calls of a pool.",
+			Doc:  "Each user and each task with a pool has their own mailboxes, which store nothing. You need the right to send the calls of a pool.",
 			Body: wire.MailboxReplies{}, Answer: wire.MailboxRequests{}, Reads: true, NoLog: true, Errors: mailboxErrors,
 		},
 		{
