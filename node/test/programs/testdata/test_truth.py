@@ -364,6 +364,19 @@ if __name__ == "__main__":
 """})
         self.assertEqual(self.quiet("job.py"), "12")
 
+    def test_statements_after_the_main_guard_have_not_run(self):
+        self.write({"job.py": HEAD + """
+SIZE = 1
+def work(): return SIZE
+if __name__ == "__main__":
+    print(same_call(work))
+SIZE = 2
+def work(): return -SIZE
+if __name__ == "__main__":
+    print(same_call(work))
+"""})
+        self.assertEqual(self.quiet("job.py"), "1\n-2")
+
     def test_equal_objects_stay_connected(self):
         self.write({"job.py": HEAD + """
 import json

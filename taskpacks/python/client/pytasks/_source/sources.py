@@ -89,6 +89,12 @@ def main_block(cell: Cell, line: int | None) -> list[ast.stmt] | None:
     return None
 
 
+def has_more_after(cell: Cell, line: int | None) -> bool:
+    """Reports whether importing a script would run statements that the program has not reached yet."""
+    later = [node for node in cell.body if line is not None and node.lineno > line]
+    return any(not isinstance(node, ast.If) or not is_main_check(node.test) for node in later)
+
+
 # ---- What a worker's import runs, and what only the caller does ----
 
 
@@ -144,6 +150,8 @@ def is_own(scope: Scope) -> bool:
     file = scope.get("__file__")
     if scope.get("__name__") == "__main__" and not file_of(scope):
         return True
+    if scope.get("__name__") == "__main__" and os.path.basename(str(file)) in sys.modules:
+        return False  # a command such as bin/black, which would hide its library on a worker
     return isinstance(file, str) and not file.endswith(own_modules.COMPILED) and own_modules.is_own(file)
 
 
