@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/foreground"
 	"pytasks/node/cli/internal/reproduce"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -108,7 +109,7 @@ func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Ta
 	}
 	fmt.Fprintln(c.Err, term.PrintableLines(text))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.In, term.Unfiltered(c.Out), term.Unfiltered(c.Err) // the runner has a filter
-	err = runWithSignals(ctx, cmd)
+	err = foreground.Run(ctx, cmd)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == ExitFailed {
 		return &commands.ExitError{Code: ExitFailed} // Python has said why
 	} else if ok {

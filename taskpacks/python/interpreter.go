@@ -4,12 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -266,31 +262,7 @@ func writeRunner(dir string) (string, error) {
 	for name, content := range embedfs.Read(runner.Source) {
 		files[runnerPackage+"/"+name] = content
 	}
-	sum := sha256.New()
-	for _, path := range slices.Sorted(maps.Keys(files)) {
-		fmt.Fprintf(sum, "%s %d\n%s", path, len(files[path]), files[path])
-	}
-	folder := filepath.Join(dir, "runner-"+hex.EncodeToString(sum.Sum(nil)[:6]))
-	if isDir(folder) {
-		return folder, nil
-	}
-	temp, err := os.MkdirTemp(dir, "runner-*.new")
-	if err != nil {
-		return "", fmt.Errorf("write the Python runner: %w", err)
-	}
-	defer os.RemoveAll(temp)
-	err = os.Chmod(temp, 0o755)
-	for path, text := range files {
-		path = filepath.Join(temp, path)
-		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, text, 0o644))
-	}
-	if err != nil {
-		return "", fmt.Errorf("write the Python runner: %w", err)
-	}
-	if err := os.Rename(temp, folder); err != nil && !isDir(folder) { // another process may be faster
-		return "", fmt.Errorf("write the Python runner: %w", err)
-	}
-	return folder, nil
+	return client.Keep(dir, "runner", files)
 }
 
 // end returns the end of a program's output, without white space around it.

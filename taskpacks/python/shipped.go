@@ -287,6 +287,8 @@ func (s *shipment) link(dir string) error {
 	err = errors.Join(root.MkdirAll(s.site(), 0o755), root.Mkdir("bin", 0o755),
 		root.Symlink(filepath.Join(filepath.Dir(s.base.Runner), "pytasks"), filepath.Join(s.site(), "pytasks")))
 	err = errors.Join(err, root.WriteFile(filepath.Join(s.site(), "pytasks-laptop.pth"), []byte(laptopHook), 0o444))
+	hook := fmt.Appendf(nil, spreadHook, filepath.Join(filepath.Dir(s.base.Runner), client.SpreadSite))
+	err = errors.Join(err, root.WriteFile(filepath.Join(s.site(), "pytasks-spread.pth"), hook, 0o444))
 	layers, python := s.layers, s.base.Real
 	if s.isConda() {
 		layers, python = slices.Concat(s.pythonLayers, layers), filepath.Base(python)
@@ -311,6 +313,9 @@ func (s *shipment) link(dir string) error {
 // laptopHook gives the Python of a command the paths and text files of a caller on a Mac or on Windows.
 const laptopHook = `import os; os.environ.get("_PYTASKS_CONVENTIONS") and ` +
 	`__import__("pytasks._program.laptop", fromlist=["_"]).at_start()` + "\n"
+
+// spreadHook does for the Python of `pytasks submit --spread` what PYTHONPATH does for that of `pytasks spread`.
+const spreadHook = `import os, sys; "_PYTASKS_SPREAD" in os.environ and sys.path.insert(0, %+q)` + "\n"
 
 // step runs a step of shipped.py. p has its further options.
 func (s *shipment) step(ctx context.Context, base interpreter, p process.Program, args ...string) ([]byte, error) {

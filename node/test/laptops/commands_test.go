@@ -1,7 +1,9 @@
 package laptops
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -104,5 +106,41 @@ func TestSubmitFromMac(t *testing.T) {
 	laptop.Write("sim.py", `print(open("caf\u00e9.txt").read())`)
 	if out := laptop.Run("pytasks", "submit", "python", "sim.py"); !strings.Contains(out, "decomposed\n") || strings.Contains(out, "locale") {
 		t.Errorf("got %q, want the text of the file, and no warning about the locale", out)
+	}
+}
+
+// The laptop has no pytasks package. On Windows, a local pool would spawn its workers.
+func TestSpread(t *testing.T) {
+	const program = `import multiprocessing, os, sys
+def work(n, seen):
+    seen.put(n)
+    with open(os.path.join("out", "%d.txt" % n), "w") as file:
+        file.write(open("in.txt").read() * n)
+    return "PYTASKS_NODE" in os.environ
+if __name__ == "__main__":
+    with multiprocessing.Manager() as manager, multiprocessing.Pool() as pool:
+        seen = manager.Queue()
+        print(pool.starmap(work, [(1, seen), (2, seen)]), seen.get() + seen.get())
+    sys.exit(3)
+`
+	harness.LeaveToTestAll(t)
+	nodes := harness.StartCluster(t, 1)
+	nodes[0].Token = nodes[0].Login("admin", nodes.AdminPassword())
+	for _, system := range []rig.System{rig.Windows, rig.Mac} {
+		t.Run(string(system), func(t *testing.T) {
+			laptop := rig.Bare(t, system)
+			laptop.Use(nodes[0])
+			for name, text := range map[string]string{"sim.py": program, "in.txt": "a", "out/old": ""} {
+				laptop.Write(name, text)
+			}
+			for _, command := range [][]string{{"spread"}, {"submit", "--spread"}} {
+				out, err := laptop.Try("pytasks", append(command, "python", "sim.py")...)
+				if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 3 {
+					t.Errorf("%s: got %v, want the status 3", command, err)
+				}
+				harness.CheckContains(t, out, "[True, True] 3\n", "pytasks: 2 calls ran on 1 machine\n")
+				wantFiles(laptop, map[string]string{"out/1.txt": "a", "out/2.txt": "aa"})
+			}
+		})
 	}
 }

@@ -47,6 +47,7 @@ var patches = []struct{ kinds, module, names string }{
 
 	{pools, "output", "Output.write"},
 	{pools, "sockets", "socket.connect"},
+	{some, "executor", "py_compile.compile"},
 	{pools, "value", "multiprocessing.process._parent_process"},
 	{"folder", "folder_copy", "FileFinder._fill_cache FastPath.children"},
 	{"extras", "left_out", "LeftOutModules ExtensionFileLoader.create_module"},

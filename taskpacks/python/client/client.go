@@ -4,7 +4,14 @@
 package client
 
 import (
+	"crypto/sha256"
 	"embed"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -29,6 +36,41 @@ func Files() map[string][]byte {
 		}
 	}
 	return files
+}
+
+// SpreadSite is the folder among the Files that makes a Python spread its pools if it is on the path.
+const SpreadSite = folder + "/_spread/site"
+
+// Keep writes files into a folder in dir, unless that exists, and returns its path. Its name is the prefix and a hash
+// of the files.
+func Keep(dir, prefix string, files map[string][]byte) (string, error) {
+	sum := sha256.New()
+	for _, path := range slices.Sorted(maps.Keys(files)) {
+		fmt.Fprintf(sum, "%s %d\n%s", path, len(files[path]), files[path])
+	}
+	kept := filepath.Join(dir, prefix+"-"+hex.EncodeToString(sum.Sum(nil)[:6]))
+	if _, err := os.Stat(kept); err == nil {
+		return kept, nil
+	}
+	_ = os.MkdirAll(dir, 0o700) // the next step fails if this has
+	temp, err := os.MkdirTemp(dir, prefix+"-*.new")
+	if err != nil {
+		return "", fmt.Errorf("write the Python %s: %w", prefix, err)
+	}
+	defer os.RemoveAll(temp)
+	err = os.Chmod(temp, 0o755)
+	for path, text := range files {
+		path = filepath.Join(temp, path)
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, text, 0o644))
+	}
+	if err != nil {
+		return "", fmt.Errorf("write the Python %s: %w", prefix, err)
+	}
+	err = os.Rename(temp, kept)
+	if _, missing := os.Stat(kept); missing != nil { // another process may be faster
+		return "", fmt.Errorf("write the Python %s: %w", prefix, err)
+	}
+	return kept, nil
 }
 
 //go:embed pytasks/_version.py

@@ -106,16 +106,21 @@ def new_worker(pack):
     return Worker(pack)
 
 
-pack = open_pack()
-worker = new_worker(pack)
-Hub(pack.name, is_installed=not pack.release.startswith("script+")).install(after_import)
-if __name__ == "__main__":
+def run(pack, worker):
+    """It has its own variables, because those of this module may become the caller's: see Process.inherit."""
     try:
         status = main(pack, worker)
     except BaseException:  # for example if the pack's code broke something that this program needs
         sys.excepthook(*sys.exc_info())
         status = 1
     exit_process(status, worker.forked)
+
+
+pack = open_pack()
+worker = new_worker(pack)
+Hub(pack.name, is_installed=not pack.release.startswith("script+")).install(after_import)
+if __name__ == "__main__":
+    run(pack, worker)
 elif __name__ == "__mp_main__":  # a process that the pack's code started with multiprocessing
     logs.show_info()
     keep_truncate_working()

@@ -20,7 +20,8 @@ from pytasks._base import runtime
 from pytasks._environment.versions import SEND_YOURS
 
 from .base import errors
-from .calls.process import Output, exit_process
+from .base.streams import Output
+from .calls.process import exit_process
 from .worker import Worker
 
 # What could control a terminal, except for colours. The command line has the same rule, but pdb can only edit its lines

@@ -149,8 +149,9 @@ func (c *CLI) root() *cobra.Command {
 			hidden(c.ofNode("host", "Commands that up runs on a machine")),
 		}},
 		{"Use a cluster", []*cobra.Command{
-			c.dashboardCommand(), c.runCommand(), c.submitCommand(), c.execCommand(), c.runsCommand(), c.taskCommand(),
-			c.workflowCommand(), c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
+			c.dashboardCommand(), c.runCommand(), c.spreadCommand(), c.submitCommand(), c.execCommand(), c.runsCommand(),
+			c.taskCommand(), c.workflowCommand(), c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(),
+			c.topCommand(),
 		}},
 		{"Operate a cluster", []*cobra.Command{
 			c.clusterCommand(), c.nodeCommand(), c.inviteCommand(), c.limitCommand(),
@@ -173,7 +174,7 @@ func (c *CLI) root() *cobra.Command {
 	root.SetHelpCommandGroupID("Other commands")
 	root.SetCompletionCommandGroupID("Other commands")
 	root.Long = `Run Python functions, programs and shell commands on a cluster of identical nodes.
-Make the cluster with "pytasks up", and replace the process pool in your program with pytasks.Executor.
+Make the cluster with "pytasks up", and put "pytasks spread" before a program that has a process pool.
 You can also call tasks over REST, or with this program.
 
 For coding agents, "pytasks help agents" prints all that they need on one page.
@@ -185,7 +186,7 @@ Exit codes:
   3  no node could be reached`
 	root.Example = `  pytasks dev sim.py              try your program on this machine
   pytasks up ann@a ann@b ann@c    make a cluster of three machines
-  python sim.py                   run the program's calls on the cluster
+  pytasks spread python sim.py    run the program's process pools on the cluster
   pytasks submit python sim.py    run the whole program there, and walk away
   pytasks runs                    see how far it is`
 	showVersion, help := root.Flags().Bool("version", false, "print the version"), root.RunE
@@ -318,25 +319,34 @@ func (c *CLI) clientFor(addrs []string) (*client.Client, error) {
 	if c.api != nil && c.api.Remembered() != nil && len(addrs) == 1 { // a node that the cluster has named
 		return c.api.Node(addrs[0])
 	}
-	token := cmp.Or(c.token, c.Getenv("PYTASKS_TOKEN"))
-	if file, ok := strings.CutPrefix(token, "@"); ok {
-		text, err := textfile.Read(file)
-		if err != nil {
-			return nil, &UsageError{fmt.Errorf("--token: %w", err)}
-		}
-		if token = string(text); textfile.Trim(token) == "" {
-			c.Warn("the token file " + file + " is empty")
-		}
+	token, err := c.readToken()
+	if err != nil {
+		return nil, err
 	}
 	api, err := client.New(client.Options{
 		Addrs: addrs, CA: cmp.Or(c.ca, c.Getenv("PYTASKS_CA")),
-		Token: textfile.Trim(token), TokenDir: client.LocalTokenDir(c.Getenv), DataDir: c.DataDir(""),
+		Token: token, TokenDir: client.LocalTokenDir(c.Getenv), DataDir: c.DataDir(""),
 		Getenv: c.Getenv,
 	})
 	if err != nil {
 		return nil, &UsageError{err}
 	}
 	return api, nil
+}
+
+// readToken returns the token from --token or the environment, or "".
+func (c *CLI) readToken() (string, error) {
+	token := cmp.Or(c.token, c.Getenv("PYTASKS_TOKEN"))
+	if file, ok := strings.CutPrefix(token, "@"); ok {
+		text, err := textfile.Read(file)
+		if err != nil {
+			return "", &UsageError{fmt.Errorf("--token: %w", err)}
+		}
+		if token = string(text); textfile.Trim(token) == "" {
+			c.Warn("the token file " + file + " is empty")
+		}
+	}
+	return textfile.Trim(token), nil
 }
 
 // DataDir returns the data directory from the flag, the environment, or else the default one.

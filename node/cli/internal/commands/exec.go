@@ -149,7 +149,7 @@ if pytasks itself fails.`,
 	return cmd
 }
 
-// addCommonFlags adds the flags that `submit` has, too. without are the task options that get none.
+// addCommonFlags adds the flags that `submit` and `spread` have, too. without are the task options that get none.
 func (o *execOptions) addCommonFlags(flags *pflag.FlagSet, without []int) {
 	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
 	flags.StringArrayVar(&o.data, "data", nil, "also send this folder, which commands only read; can be repeated; "+

@@ -21,12 +21,13 @@ const mainFilters = "status type tag run since addr json "
 // shortHelp has the subcommands and flags that --help shows, for each command with a long list of them. Only
 // --help-all shows the others.
 var shortHelp = map[string]string{
-	"pytasks": "up down dev start submit runs exec call task dashboard var pack cluster node invite login version",
+	"pytasks": "up down dev start spread submit runs exec call task dashboard var pack cluster node invite login version",
 	"pytasks start": "name data-dir http gossip cluster advertise join bootstrap-expect secret-file temporary idle-exit " +
 		"cpus memory gpus label task-read task-write python config print-config",
 	"pytasks dev":           "http cpus memory gpus python anonymous isolation task-read task-write",
 	"pytasks up":            "name cpus memory shared set ssh-option yes",
-	"pytasks submit":        "run detach cpu memory gpu where timeout env folder data environment addr",
+	"pytasks spread":        "workers run cpu memory gpu where timeout env folder data shared environment addr",
+	"pytasks submit":        "run detach spread cpu memory gpu where timeout env folder data environment addr",
 	"pytasks runs":          "attach cancel ls retry show undo limit owner status watch addr json",
 	"pytasks exec":          "array jobs dry-run run folder data environment input env cpu memory gpu timeout retries addr",
 	"pytasks call":          "wait logs cpu memory gpu where timeout max-attempts delay tag addr json",

@@ -9,10 +9,12 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/execrun"
 	"pytasks/node/cli/internal/localenv"
+	"pytasks/node/cli/internal/spread"
 	"pytasks/node/client"
 )
 
@@ -32,6 +34,7 @@ fails. After Ctrl-C, the program goes on, and "pytasks runs attach" does the sam
 Pools and tasks in the program use the same cluster. If its node dies, the program restarts on another,
 and gets the results of its finished calls. So it does if you submit it again with the same --run.`,
 		Example: `  pytasks submit --run study python study.py
+  pytasks submit --spread python uses_multiprocessing.py
   pytasks submit --detach --gpu 1 --memory 16GB python train.py --epochs 50
   pytasks submit 'make data && python fit.py > fit.txt'`,
 	})
@@ -39,18 +42,26 @@ and gets the results of its finished calls. So it does if you submit it again wi
 	flags := cmd.Flags()
 	flags.SetInterspersed(false)
 	_ = flags.MarkHidden("json") // it exists
-	flags.StringVar(&o.name, "run", "", "name the run; if you submit to it again, it keeps the results of equal calls")
 	detach := flags.BoolP("detach", "d", false, "print the name of the run and return, as soon as the cluster has everything")
 	noRestart := flags.Bool("no-restart", false, "let the program fail if its node is lost or shut down")
-	flags.StringVar(&o.run.Folder.Path, "folder", "",
-		"send this folder (default: folder under [tool.pytasks] in pyproject.toml, or the working directory)")
-	flags.Var(localenv.Flag{To: &o.run.Environment}, "environment", "with nodes, your Python environment stays here "+
-		"(default: environment under [tool.pytasks] in pyproject.toml, or local)")
+	spreads := flags.Bool("spread", false, "run the program's process pools on the cluster, as pytasks spread does")
+	var settings spread.Settings
+	addWorkersFlag(flags, &settings)
+	o.addProgramFlags(flags)
 	o.addCommonFlags(flags, slices.Concat(notForExec, notForSubmit))
 	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &ExitError{execrun.StatusError, &UsageError{err}} })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := c.configureSubmit(cmd, &o, args); err != nil {
 			return &ExitError{execrun.StatusError, err}
+		}
+		switch {
+		case *spreads && o.run.Environment == localenv.Nodes:
+			return &ExitError{execrun.StatusError, Usagef("--spread needs your environment; leave out --environment nodes")}
+		case *spreads:
+			settings.Shared = o.run.Shared
+			o.run.Environment, o.run.Env = localenv.Local, append(o.run.Env, settings.Variable())
+		case settings.Workers != 0:
+			return &ExitError{execrun.StatusError, Usagef("--workers needs --spread")}
 		}
 		if *noRestart {
 			o.run.Task.Retry = &wire.Retry{MaxAttempts: 1, On: []string{}}
@@ -62,30 +73,55 @@ and gets the results of its finished calls. So it does if you submit it again wi
 	return cmd
 }
 
-// configureSubmit completes o.run, as for `exec --once`.
-func (c *CLI) configureSubmit(cmd *cobra.Command, o *execOptions, args []string) error {
+// addProgramFlags adds the flags that `spread` has, too.
+func (o *execOptions) addProgramFlags(flags *pflag.FlagSet) {
+	flags.StringVar(&o.name, "run", "", "name the run; if you submit to it again, it keeps the results of equal calls")
+	flags.StringVar(&o.run.Folder.Path, "folder", "",
+		"send this folder (default: folder under [tool.pytasks] in pyproject.toml, or the working directory)")
+	flags.Var(localenv.Flag{To: &o.run.Environment}, "environment", "with nodes, your Python environment stays here "+
+		"(default: environment under [tool.pytasks] in pyproject.toml, or local)")
+}
+
+// checkProgram checks the command line of `submit` or `spread`.
+func (c *CLI) checkProgram(cmd *cobra.Command, o *execOptions, args []string) error {
 	first, _, isAssignment := strings.Cut(cmp.Or(args...), "=")
-	switch o.quote, o.isProgram = len(args) > 1, true; {
+	switch name := cmd.Name(); {
 	case c.JSON:
-		return Usagef("submit prints the output of the program; for JSON, use `pytasks runs show NAME --json`")
+		return Usagef("%s prints the output of the program; for JSON, use `pytasks runs show NAME --json`", name)
 	case strings.TrimSpace(first) == "":
-		return Usagef("submit needs a program, as in `pytasks submit python study.py`")
-	case o.quote && isAssignment && variableName.MatchString(first):
+		return Usagef("%s needs a program, as in `pytasks %[1]s python study.py`", name)
+	case len(args) > 1 && isAssignment && variableName.MatchString(first):
 		return Usagef("to set a variable, write --env before %s", args[0])
 	case cmd.Flags().Changed("folder") && o.run.Folder.Path == "":
 		return Usagef("--folder needs a path; to send only the files that a command names, use `pytasks exec`")
+	case cmd.Flags().Changed("run") && !isRunName(o.name):
+		return Usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
 	}
-	if c.Getenv(execrun.ReuseVariable) != "" {
-		o.env = slices.Insert(o.env, 0, execrun.ReuseVariable)
-	}
-	err := c.configureExec(cmd, o, args)
+	return nil
+}
+
+// variablesForCalls returns the variable that makes a program pass some others on to its calls.
+func variablesForCalls(env []string) string {
 	forCalls := "_PYTASKS_VARIABLES="
-	for _, text := range o.run.Env {
+	for _, text := range env {
 		if name, _, _ := strings.Cut(text, "="); !strings.HasPrefix(name, "PYTASKS_") {
 			forCalls += name + " "
 		}
 	}
-	o.run.Env = slices.Insert(o.run.Env, 0, forCalls, "PYTHONUNBUFFERED=1") // lines appear when they are printed
+	return forCalls
+}
+
+// configureSubmit completes o.run, as for `exec --once`.
+func (c *CLI) configureSubmit(cmd *cobra.Command, o *execOptions, args []string) error {
+	if err := c.checkProgram(cmd, o, args); err != nil {
+		return err
+	}
+	o.quote, o.isProgram = len(args) > 1, true
+	if c.Getenv(execrun.ReuseVariable) != "" {
+		o.env = slices.Insert(o.env, 0, execrun.ReuseVariable)
+	}
+	err := c.configureExec(cmd, o, args)
+	o.run.Env = slices.Insert(o.run.Env, 0, variablesForCalls(o.run.Env), "PYTHONUNBUFFERED=1") // lines appear when they are printed
 	if o.run.Folder.Path == "" {
 		o.run.Folder.Path, o.run.Folder.File = ".", ""
 	}

@@ -11,8 +11,8 @@ EXCLUDED = {
     "test_make_pool": "counts the processes in the private list _pool",
     "test_pool_worker_lifetime": "reads the process ids in the private list _pool",
     "test_worker_finalization_via_atexit_handler_of_multiprocessing": "starts a program that uses CPython's own Pool",
-    "test_unpickleable_result": "expects that a lambda cannot be a result, but cloudpickle returns it",
-    "test_pool_initializer": "shares a Manager's namespace, which only processes of one machine can do",
+    "test_unpickleable_result": "expects that a lambda cannot be a result, but ours return it",
+    "test_pool_initializer": "makes no call, and the cluster starts workers only for calls",
     "test_terminate": "asserts how long join takes, which fails on a busy machine",
 }
 

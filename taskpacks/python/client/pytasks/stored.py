@@ -36,6 +36,7 @@ NAMES = {
     "_program.pickling": ("_program.pickling", "fill_class new_class"),
     "_program.state": ("_program.state", "marker"),
     "_program.views": ("_program.views", "view_of"),
+    "_sharing.remote": ("_sharing.remote", "attach"),
     "_task": ("_api.task", "Attributes Task make_task"),
     "_toml": ("_base.toml", "TOMLError"),
 }

@@ -12,8 +12,8 @@ PACKAGES = {"pytasks": CLIENT / "pytasks", "_pytasks_runner": CLIENT.parent / "r
 LAYERS = {
     "pytasks": [
         "_version stored", "_binary", "_base", "_display", "_source", "_values _failures", "_transport", "_environment",
-        "_folder", "_program", "_checks", "_engine", "_calls", "_runs", "_api _typed _tasks",
-        "_adapter _executor celery django", "_dask hydra optuna", "testing _runner", "__init__ __main__",
+        "_folder", "_program", "_checks", "_engine", "_calls", "_runs", "_api _typed _tasks", "_sharing",
+        "_adapter _executor celery django", "_dask _spread hydra optuna", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
         "__init__", "base", "checks", "models", "values", "adapters", "packs", "calls", "forks", "shared", "worker",

@@ -194,6 +194,16 @@ class Process:
         script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
         self.loggers = Loggers(script, self.observer, "")
         self.template_notes: Dict[str, List[str]] = {}  # for the first answer
+        self.bytecode: Dict[str, bytes] = {}  # see keep_bytecode
+        patches.wrap_on_import("py_compile", "compile", self.keep_bytecode)
+
+    def keep_bytecode(self, compile: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """A node drops what imports write to __pycache__. These files look the same, so the answer has them."""
+        path, copy = compile(*args, **kwargs), self.worker.pack.folder_copy
+        if path and copy and "__pycache__" in os.fspath(path).split(os.sep):
+            with open(path, "rb") as file:
+                self.bytecode[os.path.relpath(path, copy.root)] = file.read()
+        return path
 
     def begin(self) -> None:
         """Does what a template cannot do for its workers."""
@@ -242,6 +252,9 @@ class Process:
         if changed and setup.variables is not None:
             self.apply(unpack(setup.variables, notes)[-1], changed)
             self.digests.update(setup.digests)
+        for name in setup.settings.get("in_main", ()):  # see CodeTracker.add_pickled
+            if hasattr(module_for("__main__"), name):
+                setattr(sys.modules["__main__"], name, getattr(module_for("__main__"), name))
 
     def scopes(self) -> List[Any]:
         """Returns the environment, and the variables of each module of the program."""
@@ -364,6 +377,9 @@ class Batch:
         if self.outward is not None and not {str, tuple}.isdisjoint(map(type, self.values)):
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
+        self.notes["bytecode"], self.process.bytecode = self.process.bytecode, {}
+        if "pytasks._sharing.files" in sys.modules:
+            self.notes["looked"] = sys.modules["pytasks._sharing.files"].looks.take()
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
         if self.worker.import_seconds is not None and self.request.setup.max_tasks is None:
             self.notes["slow_start"] = self.worker.had_slow_start()

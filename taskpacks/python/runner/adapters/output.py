@@ -18,7 +18,7 @@ from pytasks._base import patches
 from pytasks._executor.envelope import RECORD
 
 from ..base.alarm import Alarm
-from ..calls.process import Output, flush
+from ..base.streams import Output, flush
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
 MAX_LIVE = 1 << 20  # so many of them are also sent while the task runs

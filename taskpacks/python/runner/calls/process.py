@@ -16,23 +16,10 @@ from pytasks._base.frames import ThreadFrames
 from pytasks._checks.written_files import WrittenFiles
 
 from ..base.errors import gpu_warnings
+from ..base.streams import Output, flush
 
 # If the pack imports resource, it is in sys.modules again. Only then must limits be restored.
 del sys.modules["resource"]
-
-
-class Output(io.FileIO):
-    """Standard output or standard error. It discards what code from earlier calls prints, so that
-    it does not end up in the log of the current task."""
-
-    def write(self, data):
-        worker, thread = self._worker, threading.get_ident()
-        worker.prints[thread] = object()
-        try:
-            return len(data) if worker.is_leftover() else super().write(data)
-        finally:
-            worker.prints.pop(thread, None)
-
 
 FIRST_LOCALE = _locale.setlocale(_locale.LC_ALL, None)
 SIGNALS = [getattr(_signal, "SIG" + name) for name in "HUP INT USR1 USR2 PIPE ALRM TERM CHLD".split()]
@@ -322,14 +309,6 @@ def has_new_work(frame, at_work):
         return False
     work, threads = frame.f_locals.get("cache"), frame.f_locals.get("pool", ())
     return bool(work) and not any(thread in at_work for thread in threads)
-
-
-def flush(streams):
-    for stream in streams:
-        try:
-            stream.flush()
-        except Exception:
-            pass  # the stream is closed, or the task has replaced it with another object
 
 
 def exit_process(status, forked):

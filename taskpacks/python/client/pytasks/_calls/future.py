@@ -59,6 +59,7 @@ class TaskFuture(Future):
     _folder = None  # the pytasks._folder.folder.Folder that gets its changes
     _is_outdated = None  # see Earlier.guard
     _changed = 0  # the size of its changes in the cluster, in bytes
+    _attempt, _node = 0, ""  # the number and the node of its last attempt, once it has finished
     _lacks_input = False  # it is cancelled because one of its inputs is
 
     def __init__(self, queue, request=None, id=None, look_again=None):
@@ -112,7 +113,7 @@ class TaskFuture(Future):
         """Takes the finished task, as the API describes it. If the task has succeeded, this keeps only its result,
         because programs may have many futures."""
         task = self._task or task  # info returns it without its tags
-        self._status = status_of(task)
+        self._status, self._attempt, self._node = status_of(task), task.get("attempt", 0), task.get("node", "")
         if "printed" in task:
             self._has_printed = True
         if self._folder and "changes" in task:

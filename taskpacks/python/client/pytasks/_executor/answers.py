@@ -14,6 +14,8 @@ from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from .._base import runtime
+from .._base.conventions import is_inside
+from .._base.notices import tell
 from .._base.unread_calls import log
 from .._checks.missed import Differences
 from .._checks.process_state import check_assigned
@@ -136,6 +138,20 @@ class Reader:
                 " calls had changed in their worker, such as a random generator: pass state as arguments, or give the"
                 " run a new name" % name, RuntimeWarning
             )
+
+
+def save_bytecode(files: Dict[str, bytes], root: str) -> None:
+    """Saves what calls have compiled into a __pycache__ of the folder. Python, too, just replaces such files."""
+    for name, content in files.items():
+        path = os.path.normpath(os.path.join(root, name))
+        try:
+            if is_inside(path, root) and path.endswith(".pyc"):
+                os.makedirs(os.path.dirname(path), exist_ok=True)
+                with open("%s.%d" % (path, os.getpid()), "wb") as file:  # another program may be importing it
+                    file.write(content)
+                os.replace(file.name, path)
+        except OSError as err:
+            tell("a call has compiled %s, which cannot be saved here: %s" % (name, err))
 
 
 def is_listening(address: Any) -> bool:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextlib
 import functools
 import itertools
 import json
 import operator
 import os
+import sys
 import time
 import weakref
 from concurrent.futures import CancelledError
@@ -24,9 +26,10 @@ from .._engine.calls import Call, Task, key_of, target_for
 from .._engine.engine import TICK, Adapter, Engine
 from .._engine.future import Future
 from .._engine.window import MOST_AHEAD, MOST_AHEAD_BYTES, RAMP
-from .._program.pickling import Parcel, is_atom
+from .._program.pickling import Incompatible, Parcel, is_atom
 from .._runs.calls import oldest
 from .._runs.run import Run
+from .._sharing.files import MAX_LOOKS, check_looks
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError, RunCancelled, TaskFailed
 from . import answers, display, exits, inputs, losses, resume
@@ -43,6 +46,7 @@ LONGEST, MARGIN = 0.5, 0.1  # a worker hands back the rest of an automatic chunk
 FAR, SAMPLES = 0.015, 8  # if so many requests all take this long to travel, opening tasks costs more than it saves
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
 ALL = 10**9  # tasks
+LAST_MOMENT = 10.0  # see save_files; in seconds
 MAX_TAGS = 16  # of a task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
@@ -68,6 +72,9 @@ class Dispatcher(Adapter):
         self.latest: Tuple[Any, Any] = None, None  # the job of the last call, without keeping its results; its code
         self.carried = self.slots = 0  # how many requests have had a result; the latest capacity
         self.sized_at = -TICK
+        self.server: Any = None  # that for shared objects, once a call may use one
+        self.count: Optional[Callable[[int, str], None]] = None  # gets how many calls have run, and on which node
+        self.looked: List[Tuple[str, str, float]] = []  # see _sharing/files.py
         self.has_reused = False  # it has taken results from an earlier start
         self.loggers: Dict[str, Any] = {}  # as they were when the work began
         self.shown: Set[Run] = set()  # those that can ask for its tasks, until the work is done
@@ -86,6 +93,10 @@ class Dispatcher(Adapter):
             run.earlier.queue = self.queue
             resume.add_keys(run.earlier, job, calls, self.tracker, self.max_workers == 1)
             self.prepare_ahead(job, calls[-1])
+        if self.store.shared and self.server is None or self.server and self.server.nodes is not self.store.nodes:
+            from .._sharing.server import server_for
+
+            self.server = server_for(self.store.nodes)
         if self.latest[1] is not first.code or self.latest[0]() is not job:
             self.latest = weakref.ref(job), first.code
             job.has_lanes = self.may_carry and self.needs_no_task(job, first)
@@ -129,6 +140,8 @@ class Dispatcher(Adapter):
                 job.run.tasks[self] = functools.partial(self.tasks_of, job.run)
             self.engine.add(job, calls, is_pinned, is_small)
         self.queue.watcher.open()
+        if self.server is not None:
+            self.server.listen()
 
     def tasks_of(self, run: Run) -> List[Any]:
         return oldest(task.future for task in list(self.engine.state.tasks) if task.job.run is run)
@@ -136,10 +149,24 @@ class Dispatcher(Adapter):
     def abort(self, error: BaseException, by_key: bool = False) -> None:
         """Fails the calls that were sent, cancels the others, and cancels their tasks in the background. by_key means
         that Ctrl-C has ended the program."""
+        self.save_files(has_time=not by_key and not isinstance(sys.exc_info()[1], KeyboardInterrupt))
         for run in {task.job.run for task in list(self.engine.state.tasks)}:
             run.keeps_tasks(by_key)
         self.engine.abort(error, CancelledError())
         self.engine.catch_up()
+
+    def save_files(self, has_time: bool) -> None:
+        """The files of a cancelled call are dropped. But a program may know from a shared object that they are written,
+        or the call may serve a queue until the pool ends. So those calls get a moment in which to end by themselves."""
+        def running() -> List[Any]:
+            futures = [task.future for task in list(self.engine.state.tasks)]
+            return [sent for sent in futures if sent is not None and sent._folder and sent._id and not sent.done()]
+
+        if self.server is not None and has_time and (stopped := self.server.stop(sent._id for sent in running())):
+            self.engine.post(events.Dropped(CancelledError()))  # or the next calls would take their place
+            concurrent.futures.wait([sent for sent in running() if sent._id in stopped], LAST_MOMENT)
+        if self.count is not None and running() and self.last_files is None:  # a named run keeps its calls
+            tell("a pool has ended before some of its calls, so any files that those have written are dropped")
 
     def interrupt(self, by_key: bool = False) -> None:
         """Ctrl-C also reaches the workers of a local pool."""
@@ -230,7 +257,8 @@ class Dispatcher(Adapter):
 
     def carry(self, lanes: Lanes, task: Task) -> bool:
         task.future.weight = min(weight_of(task.calls), MAX_WEIGHT)
-        return task.files is not None and lanes.add(task.future, task.files, self.slots)
+        # An open task has one id for many calls, so nobody would know which of them has changed a shared object.
+        return task.files is not None and self.server is None and lanes.add(task.future, task.files, self.slots)
 
     def finish(self, task: Task, sent: Any) -> None:
         self.engine.post(events.Finished(task, sent.cancelled() and not sent._lacks_input))
@@ -335,12 +363,33 @@ class Dispatcher(Adapter):
             (first.job.run if first else run).wish(self, min(ready, self.max_workers or ALL))
 
     def rest(self) -> None:
+        looked, self.looked = self.looked, []
+        check_looks(self.tracker.choice.root, looked)
         while self.shown:
             self.shown.pop().tasks.pop(self, None)
 
     # ---- Outcomes ----
 
     def read(self, task: Task) -> List[events.Event]:
+        sent = task.future
+        following = self.events_for(task)
+        if self.count is None and self.server is None:
+            return following
+        kinds = set(map(type, following))
+        has_returned = events.Answered in kinds and not task.is_withdrawn
+        runs_again = not kinds.isdisjoint([events.Lost, events.Split])
+        if self.server is not None and (error := self.server.end(task.id, sent._attempt, has_returned, runs_again)):
+            following = [events.Failed(task, error)]
+        errors = [event.error for event in following if isinstance(event, events.Failed)]
+        for event in (event for event in following if isinstance(event, events.Answered)):
+            errors += [one for one in event.errors.values() if isinstance(one, (Incompatible, BrokenProcessPool))]
+            if self.count is not None:
+                self.count(weight_of(task.calls[:len(event.values)]), "" if task.earlier else sent._node)
+        if self.server is not None and errors:  # the program may be waiting for a queue, and not for these results
+            tell("calls of %s have failed: %s" % (task.job.name, errors[0]))
+        return following
+
+    def events_for(self, task: Task) -> List[events.Event]:
         job, sent, calls = task.job, task.future, task.calls
         task.is_withdrawn = task.is_withdrawn or sent.cancelled() and bool(task.withdrawn)
         if sent.is_queued():
@@ -382,7 +431,8 @@ class Dispatcher(Adapter):
         else:
             if self.has_reused:
                 answer.notes["resumed"] = True
-            if "slow_start" in answer.notes and not self.tracker.keeps_workers:
+            # `pytasks spread`, which counts, lacks the option that this advises.
+            if "slow_start" in answer.notes and not self.tracker.keeps_workers and self.count is None:
                 tell(SLOW_START)
             is_large = sent._error() is None and bool(self.envelope_of(sent).get("files"))
             usage, task.seconds = (answer.seconds, time.monotonic() - task.sent_at, is_large), answer.seconds
@@ -391,6 +441,10 @@ class Dispatcher(Adapter):
             task.failed_at = answer.values[0].described.get("position")
         elif answer.values and is_passable:
             self.keep(task, answer, sent)
+        sent_at = time.time() - (time.monotonic() - task.sent_at)
+        if len(self.looked) < 100 * MAX_LOOKS:
+            self.looked += [(path, how, sent_at) for path, how in answer.notes.get("looked", {}).items()]
+        answers.save_bytecode(answer.notes.get("bytecode", {}), self.tracker.choice.root)
         values, errors, fatal = self.reader.read(answer, job.name, sent.id, sent.url)
         if not errors and sent._error() is None and not calls[0].key and not is_direct:
             task.changed = sent._changed

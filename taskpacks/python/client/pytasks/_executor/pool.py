@@ -19,6 +19,7 @@ from typing import (
 )
 
 from .._api.map import size_of
+from .._sharing.objects import Unshareable
 from .display import name_of, note_failed
 from .session import Job, Session, groups
 from .store import has_state, shared_by
@@ -46,6 +47,7 @@ class Pool:
 
     __module__ = "pytasks"
     _state = TERMINATE  # if __init__ fails
+    _timeout_error: type = multiprocessing.TimeoutError  # the library multiprocess has its own
 
     def __init__(
         self,
@@ -101,7 +103,7 @@ class Pool:
             future = self._session.submit(func, tuple(args), dict(kwds))
         except BaseException as err:
             result._finish(False, err)
-            if not isinstance(err, Exception):
+            if not isinstance(err, Exception) or isinstance(err, Unshareable):
                 raise
         else:
             future.add_done_callback(done)
@@ -243,7 +245,7 @@ class Pool:
         if job is not None:
             job.end_plan(error is None)
         result._set_length(job.count if job else 0, error)
-        if error is not None and not isinstance(error, Exception):
+        if error is not None and not isinstance(error, Exception) or isinstance(error, Unshareable):
             raise error
         return result
 
@@ -354,14 +356,14 @@ def standard_error(error: BaseException) -> BaseException:
     return error
 
 
-def raise_unfinished(is_terminated: bool, timeout: Optional[float]) -> NoReturn:
+def raise_unfinished(is_terminated: bool, timeout: Optional[float], timeout_error: type) -> NoReturn:
     """Ends a wait without a result. After terminate, multiprocessing would wait for ever if there is no timeout."""
     if is_terminated and timeout is None:
         raise multiprocessing.ProcessError(
             "the pool was terminated before this call had finished: get the results inside the with block, or call "
             "close and join first"
         )
-    raise multiprocessing.TimeoutError
+    raise timeout_error
 
 
 class AsyncResult(multiprocessing.pool.AsyncResult):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
@@ -369,7 +371,7 @@ class AsyncResult(multiprocessing.pool.AsyncResult):  # type: ignore[type-arg]  
 
     def __init__(self, pool: Pool, callback: Callback, error_callback: Callback) -> None:
         self._pool: Optional[Pool] = pool  # keeps the pool alive until the calls have ended
-        self._callback, self._error_callback = callback, error_callback
+        self._callback, self._error_callback, self._timeout_error = callback, error_callback, pool._timeout_error
         self._ended = threading.Event()  # it is ready, or never will be
         self._is_ready = self._success = False
         self._value: Any = None
@@ -393,7 +395,7 @@ class AsyncResult(multiprocessing.pool.AsyncResult):  # type: ignore[type-arg]  
         multiprocessing.TimeoutError."""
         has_ended = self._ended.wait(timeout)
         if not self._is_ready:
-            raise_unfinished(has_ended, timeout)
+            raise_unfinished(has_ended, timeout, self._timeout_error)
         if not self._success:
             raise self._value
         return self._value
@@ -480,7 +482,7 @@ class IMapIterator(multiprocessing.pool.IMapIterator):  # type: ignore[type-arg]
 
     def __init__(self, pool: Pool, ordered: bool) -> None:
         self._pool: Optional[Pool] = pool
-        self._ordered = ordered
+        self._ordered, self._timeout_error = ordered, pool._timeout_error
         self._changed = threading.Condition()  # guards all below
         self._items: Deque[Tuple[Any, Optional[BaseException]]] = collections.deque()  # ready to be returned
         self._early: Dict[int, Tuple[List[Any], Errors]] = {}  # waits for earlier calls; by index
@@ -497,7 +499,7 @@ class IMapIterator(multiprocessing.pool.IMapIterator):  # type: ignore[type-arg]
             if not self._items:
                 if self._index == self._length:
                     raise StopIteration
-                raise_unfinished(self._is_terminated, timeout)
+                raise_unfinished(self._is_terminated, timeout, self._timeout_error)
             value, error = self._items.popleft()
             self._read += 1
         if error is not None:

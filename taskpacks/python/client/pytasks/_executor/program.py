@@ -36,6 +36,7 @@ from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, 
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, reduce_singleton
 from .._program.texts import sources_of
 from .._program.values import literal, parts_of, secret_in
+from .._sharing.objects import is_shareable, reduce as reduce_shareable
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, DEFINITIONS, Chain
@@ -82,7 +83,8 @@ class Program:
         self.files: script.Imported | None = None
         self.script: Any = None  # a Script; inside a task, calls use the release of that task
         if self.reach.scopes and is_own(self.main) and file_of(self.main):
-            self.block = main_block(cell_of(file_of(self.main)), current_line(self.main))
+            cell, line = cell_of(file_of(self.main)), current_line(self.main)
+            self.block = None if sources.has_more_after(cell, line) else main_block(cell, line)
         self.origins = Origins(sources.is_tracked, lambda scope: scope is not self.main or self.block is not None)
         self.origins.watch(self.reach.scopes.values())
         if not self.in_task:
@@ -203,6 +205,8 @@ class Program:
 
     def way_of(self, variable: Variable) -> Way:
         value, origin = variable.value, self.origins.of_variable(variable)
+        if any(map(is_shareable, parts_of(value))):  # the worker's own would connect it to nobody
+            return Way.COPY
         if variable.scope is self.main and self.definitions and variable.name in self.definitions.sources:
             node = self.definitions.nodes.get(variable.name)  # the worker runs this statement again
             is_plain = not isinstance(node, DEFINITIONS) or is_made_as_written(self.main, node, self.origins)
@@ -299,7 +303,7 @@ class Reading:
             return pickling.dump([self.value])
         origins = program.origins
         with contextlib.suppress(Exception):  # expect says why
-            pickled = None if needs_proof else pickling.dump([self.value])
+            pickled = None if needs_proof else pickling.dump([self.value], inspect=reduce_shareable)
             # Compiled code needs the caller's Python, while the worker's own may be equal.
             if pickled and ("python" not in pickled.versions or is_new(variable, origins) or origins.is_changed(
                 variable, by_name=True
@@ -372,6 +376,7 @@ class CodeTracker:
     def has_state(self) -> bool:
         """Reports whether a call may leave something in the global variables for the next one."""
         variables = [variable.original for variable in self.variables.values() if not is_code(variable.original)]
+        variables = [value for value in variables if not is_shareable(value)]
         codes = [obj.__code__ for obj in list(self.objects.values()) if isinstance(obj, types.FunctionType)]
         return any(type(value) in (list, dict, set) or hasattr(value, "__dict__") for value in variables) or any(
             step.opname == "STORE_GLOBAL" for code in codes if code is not self.initializer_code
@@ -380,6 +385,22 @@ class CodeTracker:
 
     def add(self, named: Iterable[Any]) -> None:
         self.objects.update({key_of(obj): obj for obj in named if not self.has(obj)})
+
+    def add_pickled(self, data: bytes) -> None:
+        """Takes bytes that the program may have pickled itself, as with dill. The worker then loads them by itself,
+        and looks for the program's variables in its own __main__."""
+        import pickletools
+
+        main, known = vars(sys.modules["__main__"]), self.inherited.read().get("in_main", [])
+        found = set()
+        with contextlib.suppress(ValueError):  # it is no pickle
+            found = {text for _, text, _ in pickletools.genops(data) if type(text) is str and text in main}
+        found = {name for name in found if name.isidentifier() and not name.startswith("__")}
+        if not found <= set(known):
+            names = self.inherited.read()["in_main"] = sorted(found.union(known))
+            with self.lock:
+                self.add([eval("lambda: [%s]" % ", ".join(names), main)])  # the analysis follows what a function reads
+                self.code = None
 
     def current(self, named: Iterable[Any], is_busy: bool, values: Iterable[Any] = ()) -> Code:
         """Returns the Code for a call whose pickle names these objects. It is the same object as last time if nothing
@@ -548,8 +569,8 @@ class Connected:
     def reduce(self, obj: Any) -> Any:
         if id(obj) not in self.reduced and (reduced := reduce_singleton(obj)):
             return reduced
-        if self.store.inspect is not None:
-            self.store.inspect(obj)
+        if reduced := self.store.inspect(obj):
+            return reduced
         if is_shared(obj):
             names = (name for (_, name), parts in self.parts.items() if id(obj) in parts)
             return reduce_shared(obj, next(names, "an array"))

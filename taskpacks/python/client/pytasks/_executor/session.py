@@ -25,6 +25,7 @@ from .._folder import option as folder_option
 from .._program.pickling import Inspect, Parcel, Pickled, is_atom
 from .._runs import names
 from .._runs.run import Run, new_name
+from .._sharing.objects import LEVEL as SHARING_LEVEL, Unshareable
 from .._values.failures import ClusterError
 from . import display, exits, lanes, resume
 from .answers import Reader, Wrap
@@ -152,6 +153,7 @@ class Session:
             if not runtime.current().id:
                 queue.nodes.use_own_workers()  # its calls may use a @task
             self.store.format = format_of(queue.nodes)
+            self.store.can_share = not 0 < level_of(queue.nodes) < SHARING_LEVEL  # without an answer, calls say why
             self.shares_tasks = self.shares_tasks and level_of(queue.nodes) >= REPORTS_LEVEL
             may_repeat = self.dispatcher.options.keys().isdisjoint(["retry", "on_abort"])  # they say what a loss does
             self.dispatcher.has_ephemeral = may_repeat and level_of(queue.nodes) >= EPHEMERAL_LEVEL
@@ -214,6 +216,8 @@ class Session:
             call.draft = run.earlier and resume.summary_of([fn, *values], pickled)
         except Exception as err:
             run.ended(failed=weight, has_task=False)
+            if isinstance(err, Unshareable):
+                raise
             future.set_exception(err)
         else:
             call.weight, call.inputs = weight, inputs
@@ -331,6 +335,9 @@ class Job(Mapped):
             self.function = session.store.parcel(pickled, shared=True, ephemeral=self.is_ephemeral)
             self.summary = self.run.earlier and resume.summary_of([fn], pickled)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
+        except Unshareable:
+            self.end_plan(is_complete=False)
+            raise
         except Exception as err:
             self.error = err
 
@@ -361,6 +368,8 @@ class Job(Mapped):
                         self.run.add(len(item) - 1 if self.holds_chunks else 1, self.plan)
                         self.run.ended(failed=len(item) - 1 if self.holds_chunks else 1, has_task=False)
                         self.sink(self.count - 1, [None], {0: err})
+                        if isinstance(err, Unshareable):
+                            raise
                         continue
                     if inputs:
                         call.inputs = inputs

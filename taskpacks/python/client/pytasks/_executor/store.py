@@ -16,6 +16,8 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequ
 from .. import stored
 from .._program import pickling
 from .._program.pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
+from .._sharing import objects
+from .._transport.features import UPGRADE
 from .._transport.outbox import MAX_VALUE
 from .._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from .envelope import MAX_INLINE
@@ -99,7 +101,9 @@ class Store:
     """It is safe to use from several threads."""
 
     def __init__(self, inspect: Optional[Inspect] = None, like_joblib: bool = False) -> None:
-        self.inspect, self.like_joblib = inspect, like_joblib
+        self.check, self.like_joblib = inspect, like_joblib
+        self.shared: Dict[int, Any] = {}  # the objects that calls can reach in this program, by id
+        self.can_share = False  # set before the first call
         self.nodes: Any = None  # set before the first call
         self.format = stored.OLD  # the same
         self.lock = threading.Lock()
@@ -138,6 +142,17 @@ class Store:
 
     def pickle(self, values: Sequence[Any], apart: Sequence[Any], head: Optional[Pickled] = None) -> Pickled:
         return pickling.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib, format=self.format)
+
+    def inspect(self, obj: Any) -> Any:
+        """Is the Inspect for everything that goes to a worker."""
+        reduced = objects.reduce(obj)
+        if reduced is None:
+            return self.check and self.check(obj)
+        if not self.can_share:
+            raise objects.Unshareable("calls can share a %s only on cluster level %d. %s" % (
+                type(obj).__name__, objects.LEVEL, UPGRADE))
+        self.shared[id(obj)] = obj
+        return reduced
 
     def apart(self, values: Sequence[Any], looks_inside: bool) -> List[Any]:
         """Returns the objects that get a pickle of their own, in order."""

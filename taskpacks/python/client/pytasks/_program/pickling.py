@@ -37,7 +37,7 @@ from .._values.tensors import bytes_at, device_for, is_dense
 from .views import address_of, bounds_of, is_array, owner_of, view_of
 
 SHARING = frozenset(
-    "multiprocessing." + name
+    library + "." + name for library in ("multiprocessing", "multiprocess")
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
 )
 PROTOCOL = 5

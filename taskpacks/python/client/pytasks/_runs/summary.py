@@ -25,7 +25,7 @@ from .._program.expected import Expected
 from .._program.pickling import HEAP_TYPE
 from .._program.reach import attributes_of, closure_of, read_code
 from .._program.texts import sources_of
-from .._program.values import reference_to
+from .._program.values import is_shared_object, reference_to
 from .._values import reductions
 from .._values.files import File
 from .._values.tensors import is_dense
@@ -127,6 +127,11 @@ class Reader:
             return None if vars(obj).get("_callbacks", True) else [cls]
         if cls is Expected:  # its digest stands for the copy, whose bytes vary
             return ["expected", *obj._replace(copy=None)]
+        if is_shared_object(obj):
+            if cls.__name__ in ("Lock", "RLock"):
+                return [cls.__name__]
+            tell("calls that use a %s run again in each start, because their changes to it are not kept" % cls.__name__)
+            return ["shared", os.urandom(16)]
         if cls is File:
             return ["file", obj.name, obj.sha256 or os.urandom(16)]
         if issubclass(cls, Future):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import http.client
 import json
+import os
 import re
 import socket
 import ssl
@@ -127,7 +128,7 @@ def connect(address, proxy):
 @functools.lru_cache(maxsize=None)
 def tls_context():
     """Returns the settings for HTTPS. They take a while to load."""
-    return guarded(ssl.create_default_context())
+    return guarded(ssl.create_default_context(cafile=os.environ.get("_PYTASKS_CA")))  # from `pytasks spread --ca`
 
 
 def exchange(

@@ -21,13 +21,19 @@ from ..staging import APPEND, DELETE, REPLACE, WRITE, Change
 from .apply import Action, Moved, apply, locked
 from .disk import Disk, Names
 from .history import IS_FOLDER, History, state_of
-from .plan import APPLY, CHANGED, IN_USE, INSIDE, JOURNALS, NO_ROOM, READERS, Found, is_conflict, left_by, main_of, plan
+from .plan import (
+    APPLY, CHANGED, IN_USE, INSIDE, JOURNALS, NO_ROOM, READERS, SAME, Found, is_conflict, left_by, main_of, plan,
+)
 
 TRIES = 10  # while the folder changes between the plan and its steps
 MAX_TOLD = 10  # files with two versions, or runs, that get a line each
 BOTH = "{path} {why}, so all versions are kept: that of the call is {name}, and further ones get higher numbers"
 ADVICE = {IN_USE: '. Close it before the calls. If they only read it with SQLite, connect to "file:NAME?mode=ro" with'
                   " uri=True"}
+GONE = (
+    "a call has renamed or deleted a file that was gone here. Each call has its own copy of the folder, so if calls"
+    " claim their work in that way, several have done the same work"
+)
 LINKED = "a call has written %s, whose hard links on this machine keep the old content"
 CACHED = re.compile(r"(.*/)?joblib/.+/([0-9a-f]{32}/(metadata\.json|output\.pkl)|func_code\.py)")
 
@@ -152,6 +158,8 @@ class Merge:
         is_in_the_way = False
         for change in disk.changes:
             path = change.entry.path
+            if change.operation == DELETE and disk.verdicts[path] == SAME and "_PYTASKS_SPREAD" in os.environ:
+                tell(GONE)  # an unchanged program may rely on one disk
             if disk.verdicts[path] != APPLY:
                 continue
             full, info = self.index.full(path), disk.infos[path]
