@@ -69,7 +69,7 @@ The exit status is that of the program, 127 if it cannot be started, or 255 if t
 		if err != nil {
 			return &ExitError{exitNotFound, err}
 		}
-		if !program.ProcessState.Exited() && o.name == "" {
+		if !program.ProcessState.Success() {
 			c.cancelRuns(context.WithoutCancel(cmd.Context()), report.Runs)
 		}
 		fmt.Fprintln(c.Err, "pytasks: "+describeSpread(report))
@@ -79,7 +79,7 @@ The exit status is that of the program, 127 if it cannot be started, or 255 if t
 	return cmd
 }
 
-// cancelRuns stops the calls of a program that a signal has killed. It tries the newest runs first.
+// cancelRuns stops the calls of a program that may have been killed. It tries the newest runs first.
 func (c *CLI) cancelRuns(ctx context.Context, names []string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -8,13 +8,17 @@ import multiprocessing.synchronize
 import os
 import pickle
 import queue
+import subprocess
+import sys
 import time
 import unittest
+import warnings
 from concurrent.futures.process import BrokenProcessPool
 
 import pytasks
 
 hits = multiprocessing.Value("i", 0)
+SETTINGS = {"password": "", "lock": multiprocessing.Lock()}
 flags = {"raw": multiprocessing.RawValue("d", 0.5), "go": multiprocessing.Event()}
 
 
@@ -122,6 +126,21 @@ def append_count():
     count(0)
     with open("counts.txt", "a") as file:
         file.write("line\n")
+
+
+def get_with_lock(lock, jobs, started):
+    with lock:
+        started.set()
+        jobs.get()
+
+
+def tell_and_count(done):
+    write_and_tell("counted.txt", done)
+    return done.qsize()
+
+
+def password():
+    return SETTINGS["password"]
 
 
 def serve(jobs):
@@ -277,6 +296,33 @@ class SharingTest(unittest.TestCase):
             barrier.wait()
         self.assertFalse(call.result())
         self.assertIn("looked at late.txt after it had waited", said.getvalue())
+
+    def test_terminated_call_leaves_lock_and_queue(self):
+        lock, jobs, started = multiprocessing.Lock(), multiprocessing.Queue(), multiprocessing.Event()
+        pool = pytasks.Executor(folder=".")
+        call = pool.submit(get_with_lock, lock, jobs, started)
+        started.wait()
+        pool.terminate_workers()
+        self.assertRaises(BrokenProcessPool, call.result)
+        self.assertTrue(lock.acquire(timeout=60))
+        jobs.put("next")
+        self.assertEqual(jobs.get(timeout=60), "next")
+
+    def test_nothing_overtakes_a_message(self):
+        done = self.manager.Queue()
+        with pytasks.Executor(folder=".") as pool, contextlib.redirect_stderr(io.StringIO()):
+            self.assertEqual(pool.submit(tell_and_count, done).result(), 1)
+
+    def test_program_ends_with_a_full_queue(self):
+        program = "import multiprocessing as m, pytasks; q = m.Queue(); pytasks.Pool().map(q.put, [bytes(200_000)])"
+        subprocess.run([sys.executable, "-c", program], check=True, timeout=600)
+
+    def test_secret_beside_a_lock_stays(self):
+        with pytasks.Executor() as pool, warnings.catch_warnings(), contextlib.redirect_stderr(io.StringIO()):
+            warnings.simplefilter("ignore")
+            SETTINGS["password"] = "known only to the program"
+            call = pool.submit(password)
+            self.assertTrue(call.exception() or call.result() == "")
 
     def test_shared_memory_is_refused_at_once(self):
         array, pipe = multiprocessing.Array("i", 3), multiprocessing.Pipe()[0]

@@ -233,12 +233,15 @@ class JoblibTest(unittest.TestCase):
             self.assertEqual(self.where(**options), [False, False], options)
 
     def test_memmap(self):
+        import joblib
         import numpy
 
         array = numpy.memmap("output", dtype="i4", shape=2, mode="w+")
         with self.says("runs on this machine"):
             for backend in "loky", "multiprocessing":
                 self.assertEqual(self.where(array, n_jobs=2, backend=backend), [False, False])
+            with joblib.Parallel(2) as parallel, self.assertRaises(TypeError):
+                parallel([joblib.delayed(int)(array)])
 
 
 if __name__ == "__main__":

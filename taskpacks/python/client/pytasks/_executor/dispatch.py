@@ -115,8 +115,8 @@ class Dispatcher(Adapter):
         files = {blob.json["$file"]: blob.file.size or 0 for blob in blobs if type(blob) is Upload}
         known, self.last_files = files if self.last_files is None else self.last_files, files
         self.largest = max(self.largest, call.size + sum(size for name, size in files.items() if name not in known))
-        is_in_turn = most == 1 and (call.code.folder is not None or "retry" in options)
-        if job.goes_ahead or is_in_turn or most and "limit" in options or "expires" in options or "deadline" in options:
+        needs_program = self.store.shared or most == 1 and (call.code.folder is not None or "retry" in options)
+        if job.goes_ahead or needs_program or most and "limit" in options or {"expires", "deadline"} & options.keys():
             return
         if most and "limit" not in self.written:  # it also counts the tasks of this pool in earlier starts
             owner = ask(self.store.nodes, run.path, "owner")  # all users share the keys
@@ -150,7 +150,7 @@ class Dispatcher(Adapter):
         """Fails the calls that were sent, cancels the others, and cancels their tasks in the background. by_key means
         that Ctrl-C has ended the program."""
         self.save_files(has_time=not by_key and not isinstance(sys.exc_info()[1], KeyboardInterrupt))
-        for run in {task.job.run for task in list(self.engine.state.tasks)}:
+        for run in {task.job.run for task in list(self.engine.state.tasks) if self.server is None}:  # see prepare_ahead
             run.keeps_tasks(by_key)
         self.engine.abort(error, CancelledError())
         self.engine.catch_up()
@@ -158,14 +158,12 @@ class Dispatcher(Adapter):
     def save_files(self, has_time: bool) -> None:
         """The files of a cancelled call are dropped. But a program may know from a shared object that they are written,
         or the call may serve a queue until the pool ends. So those calls get a moment in which to end by themselves."""
-        def running() -> List[Any]:
-            futures = [task.future for task in list(self.engine.state.tasks)]
-            return [sent for sent in futures if sent is not None and sent._folder and sent._id and not sent.done()]
-
-        if self.server is not None and has_time and (stopped := self.server.stop(sent._id for sent in running())):
+        running = [sent for task in list(self.engine.state.tasks) if (sent := task.future) is not None and sent._id]
+        if self.server is not None and has_time and (stopped := self.server.stop(sent._id for sent in running)):
             self.engine.post(events.Dropped(CancelledError()))  # or the next calls would take their place
-            concurrent.futures.wait([sent for sent in running() if sent._id in stopped], LAST_MOMENT)
-        if self.count is not None and running() and self.last_files is None:  # a named run keeps its calls
+            concurrent.futures.wait([sent for sent in running if sent._id in stopped and sent._folder], LAST_MOMENT)
+        is_kept = self.last_files is not None and self.server is None  # by a named run
+        if self.count is not None and not is_kept and not all(sent.done() for sent in running):
             tell("a pool has ended before some of its calls, so any files that those have written are dropped")
 
     def interrupt(self, by_key: bool = False) -> None:
@@ -292,8 +290,8 @@ class Dispatcher(Adapter):
             data["live"] = True
         if len(calls) > 1 and request.seconds is not None and job.cost.suspects_node:
             data["yields_if_failing"] = True
-        # A second attempt may run the calls that the first has handed back, and their files would come twice.
-        if len(calls) > (job.chunksize or 1) and request.seconds is not None and code.folder is None:
+        # A second attempt may run the calls that the first has handed back, and their changes would come twice.
+        if len(calls) > (job.chunksize or 1) and request.seconds is not None and not (code.folder or self.server):
             data["reports"], task.reports_after = True, request.seconds
         if job.has_futures and len(calls) > 1:
             task.counted = task.running = len(calls)
@@ -373,8 +371,7 @@ class Dispatcher(Adapter):
     def read(self, task: Task) -> List[events.Event]:
         sent = task.future
         following = self.events_for(task)
-        if self.count is None and self.server is None:
-            return following
+        is_stopped = self.server is not None and task.id in self.server.stopped
         kinds = set(map(type, following))
         has_returned = events.Answered in kinds and not task.is_withdrawn
         runs_again = not kinds.isdisjoint([events.Lost, events.Split])
@@ -387,7 +384,7 @@ class Dispatcher(Adapter):
                 self.count(weight_of(task.calls[:len(event.values)]), "" if task.earlier else sent._node)
         if self.server is not None and errors:  # the program may be waiting for a queue, and not for these results
             tell("calls of %s have failed: %s" % (task.job.name, errors[0]))
-        return following
+        return [events.Failed(task, BrokenProcessPool("The workers were terminated."))] if is_stopped else following
 
     def events_for(self, task: Task) -> List[events.Event]:
         job, sent, calls = task.job, task.future, task.calls

@@ -206,7 +206,7 @@ class Program:
     def way_of(self, variable: Variable) -> Way:
         value, origin = variable.value, self.origins.of_variable(variable)
         if any(map(is_shareable, parts_of(value))):  # the worker's own would connect it to nobody
-            return Way.COPY
+            return Way.PROOF if secret_in(variable.name, value) else Way.COPY
         if variable.scope is self.main and self.definitions and variable.name in self.definitions.sources:
             node = self.definitions.nodes.get(variable.name)  # the worker runs this statement again
             is_plain = not isinstance(node, DEFINITIONS) or is_made_as_written(self.main, node, self.origins)
@@ -276,14 +276,14 @@ class Reading:
     """A global variable, as it was last read. Reading a large one for each of many calls would take too long. So while
     earlier calls are under way, only an assignment counts as a change; a local pool would not even see that."""
 
-    def __init__(self, name: Name, value: Any, program: Program, nodes: Any) -> None:
+    def __init__(self, name: Name, value: Any, program: Program, store: Store) -> None:
         self.original = self.value = value  # the second is what travels, and may be an Expected
         self.named: Sequence[Any] = ()
         self.digest = b""  # empty if nothing travels
         self.is_large = self.is_fixed = False  # the second says that the program has no code that could change it
         variable = program.sent.get(name)
         current = variable and Variable(variable.scope, variable.path, value)
-        pickled = self.pickle(current, variable in program.proved, program, nodes)
+        pickled = self.pickle(current, variable in program.proved, program, store)
         if pickled is None:
             return
         sha256, parts = hashlib.sha256(), [*pickled.segments[0], *pickled.buffers]
@@ -298,19 +298,20 @@ class Reading:
         elif variable and (size >= LARGE or self.value is not value):
             self.is_fixed = not program.origins.is_changed_in_place(variable)
 
-    def pickle(self, variable: Variable | None, needs_proof: bool, program: Program, nodes: Any) -> Pickled | None:
+    def pickle(self, variable: Variable | None, needs_proof: bool, program: Program, store: Store) -> Pickled | None:
         if variable is None:
             return pickling.dump([self.value])
         origins = program.origins
         with contextlib.suppress(Exception):  # expect says why
-            pickled = None if needs_proof else pickling.dump([self.value], inspect=reduce_shareable)
+            share = reduce_shareable if store.can_share else None
+            pickled = None if needs_proof else pickling.dump([self.value], inspect=share)
             # Compiled code needs the caller's Python, while the worker's own may be equal.
             if pickled and ("python" not in pickled.versions or is_new(variable, origins) or origins.is_changed(
                 variable, by_name=True
             )):
                 return pickled
         expected, self.named = expect(variable, origins, program.reach.lines(), program.markers)
-        if expected is None or not can_prove(nodes, variable.name):
+        if expected is None or not can_prove(store.nodes, variable.name):
             return None
         self.value = expected
         return pickling.dump([expected])
@@ -497,7 +498,7 @@ class CodeTracker:
     def variable(self, name: Name, value: Any, program: Program, is_busy: bool) -> Reading:
         known = self.variables.get(name)
         is_current = known is not None and known.is_current(value, is_busy)
-        return known if known and is_current else Reading(name, value, program, self.store.nodes)
+        return known if known and is_current else Reading(name, value, program, self.store)
 
 
 def read_secrets(names: Any) -> Tuple[str, ...]:

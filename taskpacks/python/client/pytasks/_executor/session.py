@@ -209,7 +209,7 @@ class Session:
             values = [*args, *kwargs.values()]
             pickled, inputs = self.dump_call([fn, *values], unchanged)
             code = self.with_folder(self.code_for(pickled.named, [fn, *values]), run)
-            if code.folder is not None:  # a worker cannot bring back the files of a call before its task ends
+            if code.folder is not None or self.store.shared:  # such calls cannot leave their task: see request_for
                 job.chunksize = 1
             preview = preview or display.preview_arguments(values, job.keywords)
             call = self.call(0, code, pickled, preview, None, self.dispatcher.is_ephemeral(run))

@@ -146,6 +146,8 @@ class Store:
     def inspect(self, obj: Any) -> Any:
         """Is the Inspect for everything that goes to a worker."""
         reduced = objects.reduce(obj)
+        if type(obj).__module__ == objects.REMOTE:
+            obj._pass_on()
         if reduced is None:
             return self.check and self.check(obj)
         if not self.can_share:

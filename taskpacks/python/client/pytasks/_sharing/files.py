@@ -55,7 +55,7 @@ class Looks:
     def __init__(self) -> None:
         self.paths: dict[str, str] | None = None  # how it has first used each: "read", "list", "write" or "append"
         self.knows_turn = False  # it has got more than a lock, so the order of its appends may matter
-        self.has_rewritten = False  # it has opened a file of the program for writing
+        self.has_rewritten = False  # it has opened a file of the program for writing, or named a new one
         self.is_installed = False
 
     def install(self) -> None:

@@ -13,6 +13,7 @@ from .. import stored
 from .._program.values import is_shared_object
 
 LEVEL = 6  # from this cluster level on, there are mailboxes
+REMOTE = "pytasks._sharing.remote"  # the module of the stand-ins
 LIBRARIES = ("multiprocessing", "multiprocess")
 FORWARDED = (  # these classes and their subclasses have no memory that a worker could read without asking
     "managers.BaseProxy", "queues.Queue", "queues.SimpleQueue", "sharedctypes.Synchronized", "synchronize.Barrier",
@@ -74,7 +75,7 @@ def is_shareable(obj: Any) -> bool:
     """Reports whether operations on an object can travel to it. It may be a stand-in itself, if a call has a pool."""
     names = ["%s.%s" % (cls.__module__, cls.__name__) for cls in type(obj).__mro__]
     is_raw_value = "_ctypes._SimpleCData" in names and is_shared_object(obj)
-    return is_raw_value or "pytasks._sharing.remote.Remote" in names or not BASES.isdisjoint(names)
+    return is_raw_value or type(obj).__module__ == REMOTE or not BASES.isdisjoint(names)
 
 
 def reduce(obj: Any) -> Any:

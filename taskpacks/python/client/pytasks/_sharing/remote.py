@@ -31,7 +31,9 @@ PIECE = 900 << 10  # nodes take 1 MiB
 WAIT = 5  # how long a node waits for the reply, in seconds
 ABSENT = 600  # how long the program may stay away, as a laptop does that changes its network; in seconds
 INITIALIZER_WAIT = 10  # in seconds
-SIGNALS = ("put", "put_nowait", "set", "task_done")  # these return nothing, so they can take effect later
+# These return nothing, so they can take effect later. Each has its number of arguments, and a method of its class.
+SIGNALS = {"put": (1, "empty"), "set": (0, "is_set"), "task_done": (0, "empty")}
+PASSED_ON = "given_to_a_pool"  # counts as a change, because the calls of that pool may make some
 STARVED = (
     "the initializer has waited %d s for %s. On a cluster, workers start only for calls, and more of them may come and"
     " go than the pool has: do this in the calls instead"
@@ -80,6 +82,9 @@ class Remote:
     def __delattr__(self, name: str) -> None:
         operate(self._handle, "__delattr__", name)
 
+    def _pass_on(self) -> None:
+        operate(self._handle, PASSED_ON)
+
     def __reduce_ex__(self, protocol: Any) -> Any:
         return attach, tuple(self._handle)
 
@@ -125,8 +130,10 @@ def attach(*fields: Any) -> Any:
 def operate(handle: Handle, method: str, /, *args: Any, **kwargs: Any) -> Any:
     is_initializer = not getattr(getattr(runtime.runtime, "calls", None), "is_initialized", True)
     arguments = freeze([args, kwargs])
-    has_file = method in SIGNALS and (looks.has_rewritten or names_file(arguments[0][0])) and not is_initializer
-    operation = Operation(handle.number, method, arguments, is_initializer, has_file)
+    count, sign = SIGNALS.get(method, (0, ""))
+    is_signal = sign in handle.methods and len(args) + len(kwargs) == count and not is_initializer
+    looks.has_rewritten = looks.has_rewritten or is_signal and names_file(arguments[0][0])
+    operation = Operation(handle.number, method, arguments, is_initializer, is_signal and looks.has_rewritten)
     limit = INITIALIZER_WAIT if is_initializer and method != "acquire" else float("inf")
     ask = functools.partial(exchange, handle.mailbox, limit, "%s.%s" % (handle.name, method))
     data = pickle.dumps(tuple(operation), pickling.PROTOCOL)

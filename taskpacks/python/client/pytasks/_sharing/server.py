@@ -12,12 +12,13 @@ import time
 import weakref
 from typing import Any, Iterable
 
+from .._base import runtime
 from .._base.notices import tell
 from .._engine.engine import busy
 from .._program.pickling import PROTOCOL
 from .._values.failures import ClusterError
 from . import objects
-from .remote import PIECE, SIGNALS, WAIT, Operation, decode, encode, freeze, thaw
+from .remote import PASSED_ON, PIECE, WAIT, Operation, decode, encode, freeze, thaw
 
 LOOK_EVERY, IDLE = 1.0, 10.0  # how often it asks whether an attempt still runs: with and without locks, in seconds
 HOLD_BACK = 5.0  # how long a message waits for the files of its call, in seconds
@@ -26,8 +27,10 @@ READS = ("__getattribute__", "__getitem__", "get")  # of one attribute or item
 WRITES = ("__setattr__", "__setitem__")
 HARMLESS = frozenset("""
     __add__ __contains__ __deepcopy__ __getattribute__ __getitem__ __iter__ __len__ __mul__ __or__ __reversed__ __rmul__
-    __ror__ __str__ acquire copy count empty full get_lock get_obj get_value index is_set items keys locked qsize values
+    __next__ __ror__ __str__ acquire copy count empty full get_lock get_obj get_value index is_set items keys locked
+    qsize values
 """.split())  # a call may repeat these, and wait, and the get of a dict or a Value
+TERMINATED = "the pool was terminated"
 WOULD_REPEAT = (
     "this call has changed a shared object (%s), and would have to run again, because it was lost or is retried. It"
     " fails instead, so that the change does not count twice: return the values, or start the program again"
@@ -50,19 +53,19 @@ class Server:
         self.path = "/mailboxes/" + self.registry.mailbox
         self.callers: dict[str, dict[tuple[int, str], Caller]] = {}  # by task, attempt and thread; guarded by lock
         self.is_listening = False  # guarded by lock
-        self.replies: queue.SimpleQueue[dict[str, str]] = queue.SimpleQueue()
+        self.replies: queue.SimpleQueue[Any] = queue.SimpleQueue()  # None ends the thread that sends them
         self.changes: dict[str, tuple[int, str]] = {}  # by task: the first attempt that has changed an object, and how
         self.lost: set[tuple[str, int]] = set()  # attempts whose locks are released
         self.stopped: set[str] = set()  # see stop; guarded by lock
         self.readers: dict[Caller, Any] = {}  # the object and the key that each has read last; guarded by lock
-        self.parts: weakref.WeakKeyDictionary[Any, list[Any]] = weakref.WeakKeyDictionary()  # returned by each object
-        start(self.send_replies)
+        self.parts: weakref.WeakKeyDictionary[Any, dict[Any, Any]] = weakref.WeakKeyDictionary()  # see outcome_of
 
     def listen(self) -> None:
         """Takes requests for as long as a pool has work."""
         with self.lock:
             if not self.is_listening:
                 start(self.take_requests)
+                start(self.send_replies)
             self.is_listening = True
 
     def take_requests(self) -> None:
@@ -71,20 +74,23 @@ class Server:
                 thread, _, number = request["id"].partition("-")
                 with self.lock:
                     callers, key = self.callers.setdefault(request["task"], {}), (request["attempt"], thread)
-                    if key not in callers:
-                        callers[key] = Caller(self, request["task"], key)
-                    callers[key].receive(int(number), request)
+                    try:
+                        callers[key] = callers.get(key) or Caller(self, request["task"], key)
+                        callers[key].receive(int(number), request)
+                    except RuntimeError as err:  # there can be no further thread
+                        self.refuse(request["id"], err)
             with self.lock:
                 if not busy:
                     self.is_listening = False
-                    return
+                    return self.replies.put(None)
 
     def send_replies(self) -> None:
-        while True:
-            replies = [self.replies.get()]
-            while not self.replies.empty() and sum(len(reply["data"]) for reply in replies) < MAX_REPLIES:
-                replies.append(self.replies.get())
-            self.post(replies, wait=False)
+        replies: list[dict[str, str]] = []
+        while reply := self.replies.get():
+            replies.append(reply)
+            if self.replies.empty() or sum(len(one["data"]) for one in replies) >= MAX_REPLIES:
+                self.post(replies, wait=False)
+                replies = []
 
     def post(self, replies: list[dict[str, str]], wait: bool) -> Any:
         """After an error, the workers ask again."""
@@ -102,12 +108,11 @@ class Server:
             stopped = self.callers.keys() & set(tasks)
             self.stopped |= stopped
             for caller in (caller for task in stopped for caller in self.callers[task].values()):
-                self.send_exit(caller.latest)
+                self.refuse(caller.latest, SystemExit(TERMINATED))
         return stopped
 
-    def send_exit(self, id: str) -> None:
-        outcome = freeze([None, SystemExit("the pool was terminated")])
-        self.replies.put({"id": id, "data": encode((pickle.dumps(outcome, PROTOCOL), True))})
+    def refuse(self, id: str, error: BaseException) -> None:
+        self.replies.put({"id": id, "data": encode((pickle.dumps(freeze([None, error]), PROTOCOL), True))})
 
     def end(self, task: str, attempt: int, has_returned: bool, runs_again: bool) -> RuntimeError | None:
         """Takes the end of a task, after its files have arrived. Returns the error for its calls if a change would
@@ -135,6 +140,7 @@ class Caller:
         self.latest = ""  # the id of that request
         self.incoming, self.outgoing = bytearray(), b""
         self.locks: list[Any] = []  # each as often as it has acquired it
+        self.iterators: list[Any] = []  # those that it has returned
         self.held_back: list[Operation] = []
         self.held_back_at: float | None = None
         self.place: Any = None  # what it has read last, even if another caller has written it since
@@ -142,7 +148,7 @@ class Caller:
 
     def receive(self, number: int, request: dict[str, str]) -> None:
         if self.task in self.server.stopped:
-            self.server.send_exit(request["id"])
+            self.server.refuse(request["id"], SystemExit(TERMINATED))
         elif number > self.number:
             self.number, self.latest = number, request["id"]
             self.inbox.put(request)
@@ -171,16 +177,21 @@ class Caller:
                 self.deliver(is_early=True)
             with contextlib.suppress(queue.Empty):
                 return self.inbox.get(timeout=LOOK_EVERY if self.locks or self.held_back else IDLE)
-            try:
-                task = self.server.nodes.request("GET", "/task/" + self.task)
-            except ClusterError as err:
-                task = {"attempt": self.attempt, "status": "SUCCESS" if err.status == 404 else "STARTED"}
-            is_latest, status = task["attempt"] == self.attempt, task["status"]
-            is_running = task["attempt"] < self.attempt or is_latest and status == "STARTED"  # the answer may be old
-            has_returned = is_latest and (status == "SUCCESS" or task.get("reason") == "error")
-            has_returned = has_returned and self.task not in self.server.stopped
-            if not is_running and not (has_returned and self.held_back):  # its files may still be on their way
-                return not has_returned
+            is_lost = self.is_lost()
+            if is_lost or is_lost is not None and not self.held_back:  # its files may still be on their way
+                return is_lost
+
+    def is_lost(self) -> bool | None:
+        """Reports whether the attempt has ended without an answer. Returns None while it runs."""
+        try:
+            task = self.server.nodes.request("GET", "/task/" + self.task)
+        except ClusterError as err:
+            task = {"attempt": self.attempt, "status": "SUCCESS" if err.status == 404 else "STARTED"}
+        is_latest, status = task["attempt"] == self.attempt, task["status"]
+        if task["attempt"] < self.attempt or is_latest and status == "STARTED":  # the answer may be old
+            return None
+        has_returned = is_latest and (status == "SUCCESS" or task.get("reason") == "error")
+        return not has_returned or self.task in self.server.stopped
 
     def answer(self, offset: int, piece: bytes | None, is_last: bool) -> tuple[bytes, bool]:
         if piece is not None:
@@ -193,13 +204,18 @@ class Caller:
 
     def outcome_of(self, operation: Operation) -> list[Any]:
         def share(part: Any) -> Any:
-            reduced = objects.reduce(part)
-            if reduced and part is not target:
-                self.server.parts.setdefault(target, []).append(part)
-            return reduced
+            """A proxy that an object returns lasts as long as that. Each is new, so the first stands for all."""
+            if part is not target and objects.is_shareable(part):
+                if hasattr(type(part), "__next__"):
+                    self.iterators.append(part)
+                else:
+                    part = self.server.parts.setdefault(target, {}).setdefault(vars(part).get("_id", id(part)), part)
+            return objects.reduce(part)
 
         try:
             target = self.server.registry.objects[operation.number]
+            if getattr(type(target), "cancel_join_thread", None) and getattr(target, "_thread", 0) is None:
+                target.cancel_join_thread()  # or the program would wait at its end until somebody reads what calls put
             return freeze([self.carry_out(target, operation), None], share)
         except Exception as err:
             with contextlib.suppress(Exception):
@@ -217,22 +233,38 @@ class Caller:
         is_read = method == "get" and not hasattr(type(target), "put") or method == "wait" and hasattr(target, "is_set")
         if not (method in HARMLESS or is_read or is_own_release or operation.is_initializer):
             server.changes.setdefault(self.task, (self.attempt, "%s.%s" % (type(target).__name__, method)))
-        if method in SIGNALS and (operation.has_file or self.held_back) and not hasattr(type(target), "value"):
+        if method == PASSED_ON:
+            return None
+        if operation.has_file:
             self.held_back.append(operation)
             self.held_back_at = self.held_back_at or time.monotonic()
             return None
-        if self.held_back and method in ("get", "wait", "join", "is_set", "clear"):  # it may wait for an answer to them
+        if self.held_back and not is_own_release:  # nothing may overtake them, or wait for an answer to them
             self.deliver(is_early=True)
         args, kwargs = thaw(operation.arguments, is_worker=False)
         if method in READS + WRITES:
             self.check_update(target, (operation.number, repr(args[:1])), method)
-        value = getattr(target, *args) if method == "__getattribute__" else getattr(target, method)(*args, **kwargs)
+        value = getattr(target, *args) if method == "__getattribute__" else self.call(target, method, args, kwargs)
         if method == "acquire" and value:
             self.locks.append(target)
         elif is_own_release:
             self.locks.remove(target)
             self.place = None
         return value
+
+    def call(self, target: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Waits in steps, so that a call that has gone keeps no lock, and takes no item from a queue."""
+        sign = {"acquire": "__enter__", "get": "qsize", "wait": "is_set"}.get(method)  # of a class with a timeout
+        is_endless = not kwargs and (not args or len(args) == 1 and args[0] is True and method != "wait")
+        if not (sign and hasattr(type(target), sign) and is_endless):
+            return getattr(target, method)(*args, **kwargs)
+        while self.inbox.empty() and self.task not in self.server.stopped:
+            with contextlib.suppress(queue.Empty):
+                if (value := getattr(target, method)(timeout=LOOK_EVERY)) or method == "get":
+                    return value
+            if self.locks and self.is_lost():
+                break
+        raise RuntimeError("the call no longer waits")
 
     def deliver(self, is_early: bool = False) -> None:
         """Carries out the signals that it has held back."""
@@ -266,11 +298,14 @@ def start(function: Any) -> threading.Thread:
     return thread
 
 
-servers: dict[Any, Server] = {}  # by cluster
+servers: dict[Any, Server] = {}  # by cluster, and by call where those share a process
 
 
 def server_for(nodes: Any) -> Server:
-    return servers.get(nodes) or servers.setdefault(nodes, Server(nodes))
+    """Two servers would each carry out a repeated request, so a new connection to a cluster gets the old one."""
+    server = servers.setdefault((*nodes.addresses, runtime.scope()), Server(nodes))
+    server.nodes = nodes
+    return server
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows

@@ -25,7 +25,8 @@ def configure(original: Any, backend: Any, args: Any, kwargs: Any) -> Any:
 
     n_jobs, joblib = given.get("n_jobs", 1), sys.modules["joblib"]
     is_all = n_jobs == -1 and joblib.cpu_count() == 1  # otherwise, one job means that joblib wants no processes here
-    if given.get("parallel") is None or backend.effective_n_jobs(n_jobs) == 1 and not is_all:
+    is_local = given.get("parallel") is None or hasattr(backend, "_pytasks_stays")  # after an error, it starts again
+    if is_local or backend.effective_n_jobs(n_jobs) == 1 and not is_all:
         return configure_locally()
     settings.note(0, "pool")
     if given.get("initializer") is not None:
@@ -65,11 +66,10 @@ class Spread:
             values = [one for fn, args, kwargs in func.items[:SAMPLE] for one in (fn, *args, *kwargs.values())]
             if why := obstacle_to(self._loop.session, values):
                 run_locally(why)
-                self.parallel._backend = self.local
+                self.parallel._backend, self.local._pytasks_stays = self.local, True
                 self.configure_locally()
                 self.local.start_call()
                 return (getattr(self.local, "submit", None) or self.local.apply_async)(func, callback=callback)
-            self._loop.session.dispatcher.count = settings.note
             settings.begin(self._loop.session, self._limit)
         return base.submit(func, callback)
 

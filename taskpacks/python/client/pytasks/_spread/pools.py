@@ -48,7 +48,7 @@ class Twin:
         self.is_decided = False  # it has sent a call, has ended, or has become local
         self.session = remote._session
         self.has_initializer = self.session.tracker.unsent is not None
-        self.session.store.check, self.session.dispatcher.count = refuse_shared_memory, settings.note
+        self.session.store.check = refuse_shared_memory
         self.forks = context.get_start_method() == "fork"
         main = vars(sys.modules["__main__"]) if isinstance(remote, Pool) else {}  # an executor forks at its first call
         self.at_start = {("__main__", name): id(value) for name, value in list(main.items())}
@@ -114,7 +114,7 @@ def start_pool(original: Callable[..., None], pool: Any, args: Any, kwargs: Any)
     cls = base_of(pool)
     adapt(cls, POOL_CALLS, POOL_OTHERS)
     given = arguments_of(cls, pool, args, kwargs)
-    size = settings.size_for(checked(given.pop("processes", None), "Number of processes must be at least 1"))
+    size = settings.size_for(given.pop("processes", None))
     remote = Pool(size, **given, **settings.chosen.options)
     library = sys.modules[cls.__module__]
     remote._timeout_error, pool._ctx = library.TimeoutError, given.get("context") or library.get_context()
@@ -130,16 +130,10 @@ def start_executor(original: Callable[..., None], pool: Any, args: Any, kwargs: 
     cls = base_of(pool)
     adapt(cls, EXECUTOR_CALLS, EXECUTOR_OTHERS)
     given = arguments_of(cls, pool, args, kwargs)
-    size = settings.size_for(checked(given.pop("max_workers", None), "max_workers must be greater than 0"))
+    size = settings.size_for(given.pop("max_workers", None))
     remote = Executor(size, **given, **settings.chosen.options)
     context = given.get("mp_context") or multiprocessing.get_context()  # as in the library, this fixes the start method
     vars(pool)["_pytasks"] = Twin(pool, remote, lambda pool: original(pool, *args, **kwargs), size, context)
-
-
-def checked(size: Any, error: str) -> Any:
-    if size is not None and size < 1:
-        raise ValueError(error)
-    return size
 
 
 @functools.lru_cache(maxsize=None)

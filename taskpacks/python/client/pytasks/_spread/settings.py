@@ -35,7 +35,9 @@ def size_for(asked: int | None) -> int | None:
 
 def begin(session: Any, size: int | None) -> None:
     """Runs before the first call of a pool goes to the cluster."""
-    note(0, "run " + session.runs.get(session.store.nodes).name)
+    run, session.dispatcher.count = session.runs.get(session.store.nodes), note
+    if run.earlier is None:  # a named run goes on without its program
+        note(0, "run " + run.name)
     if size is not None and not chosen.workers:
         tell("a pool keeps its size of %d on the cluster; to change that, add --workers N or --workers all" % size)
 

@@ -1,7 +1,7 @@
 """Python imports this at its start, because `pytasks spread` puts its folder on the path.
 
 It imports pytasks only at the first pool: until then, that would cost time, and the program's folder is not yet on the
-path, so the package could not protect itself from modules that hide those of the library. Any Python may run this."""
+path, so the package could not protect itself from modules that hide those of the library. Python 3.5 may run this."""
 
 import os
 import sys
