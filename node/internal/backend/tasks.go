@@ -100,13 +100,10 @@ func (t *Tasks) Task(ctx context.Context, id string, c httpapi.Consistency) (*fs
 
 // record is Task without what only the node that runs the task knows.
 func (t *Tasks) record(ctx context.Context, id string, c httpapi.Consistency) (*fsm.Task, error) {
-	if c == httpapi.Linearizable {
-		if err := t.Cluster.CatchUp(ctx); err != nil {
+	if c == httpapi.Linearizable || c == httpapi.Stale {
+		if err := t.refresh(ctx, c); err != nil {
 			return nil, err
 		}
-		return t.State.Task(id)
-	}
-	if c == httpapi.Stale {
 		return t.State.Task(id)
 	}
 	own := t.ownState(ctx)
@@ -185,10 +182,7 @@ func (t *Tasks) localTask(ctx context.Context, id string) (*fsm.Task, error) {
 	// Another node may lead by now and have newer entries, so ask a majority before answering that
 	// there is no such task.
 	index, err := t.Cluster.ReadIndex(ctx)
-	if err != nil {
-		return nil, fsm.ErrNoLeader
-	}
-	if err := t.State.WaitApplied(ctx, index); err != nil {
+	if err != nil || t.State.WaitApplied(ctx, index) != nil {
 		return nil, fsm.ErrNoLeader
 	}
 	return t.State.Task(id)
