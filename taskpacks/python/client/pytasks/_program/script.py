@@ -65,6 +65,15 @@ class Script:
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
         _scripts[self.release] = self
 
+    def with_files(self, files, **attributes):
+        """Returns a copy of the script that has more files, or other contents for some."""
+        import copy
+
+        script = copy.copy(self)
+        vars(script).update(attributes)
+        script.set_files({**self.files, **files})
+        return script
+
     def for_cluster(self, nodes, asked="", used=(), secrets=()):
         """Returns the script to send to a pytasks._transport.nodes.Nodes: this one, or a copy with the packages and models
         of this machine. asked and secrets are options of a pool. used are functions and classes that its calls need."""
@@ -113,8 +122,6 @@ class Script:
         return Models(names, self.code, setting.excluded(self.folder, self.source, self.path), self.environment)
 
     def surround(self, nodes, models, variables, secrets):
-        import copy
-
         files = {}
         if variables or secrets:
             from .._environment.contents import LEVEL, is_below_level
@@ -133,12 +140,7 @@ class Script:
 
             models.prepare(nodes)
             files.update({FILE: models.manifest} if models.manifest else {})
-        if not files:
-            return self
-        script = copy.copy(self)
-        script.models = models if models and models.manifest else None
-        script.set_files({**self.files, **files})
-        return script
+        return self.with_files(files, models=models if models and models.manifest else None) if files else self
 
     def default(self, name):
         """Returns the option folder or data for a program that does not set it, or None."""
@@ -148,32 +150,23 @@ class Script:
 
     def for_folder(self, root):
         """Returns the script for calls that have a folder. Its import may need that, so it is another release."""
-        import copy
-
         key = root, tuple(sys.path)
         if key not in self.with_folders:
-            script, manifest = copy.copy(self), json.loads(self.files["package.json"])
+            manifest = json.loads(self.files["package.json"])
             manifest["folder"] = folder_option.for_manifest(root, self.places, self.source)
-            script.set_files({**self.files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
-            self.with_folders[key] = script
+            self.with_folders[key] = self.with_files({"package.json": json.dumps(manifest, sort_keys=True).encode()})
         return self.with_folders[key]
 
     def with_submitted_environment(self):
         """The cluster has all its parts, and the nodes have built it."""
-        import copy
-
-        script = copy.copy(self)
         with open(submitted.ENVIRONMENT, "rb") as file:
-            script.set_files({**self.files, os.path.basename(file.name): file.read()})
-        return script
+            return self.with_files({os.path.basename(file.name): file.read()})
 
     def with_environment(self, nodes, used, has_packages):
-        import copy
-
         from .._environment.contents import FILE, Environment, Program, ask
         from .texts import sources_of
 
-        script, cluster = copy.copy(self), ask(nodes)
+        cluster = ask(nodes)
         if cluster.is_old and not has_packages:
             return None
         modules = [str(getattr(item, "__module__", "")) for item in used]
@@ -181,9 +174,8 @@ class Script:
         cells = sources_of(vars(sys.modules["__main__"])) if self.name == CELLS else ()
         program = Program(self.files, setting.excluded(self.folder, self.source, self.path),
                           os.path.realpath(self.places.get(self.path, "")), used=modules, texts=cells)
-        script.environment = Environment(program if has_packages else None, cluster, self.folder)
-        script.set_files({**self.files, FILE: script.environment.manifest})
-        return script
+        environment = Environment(program if has_packages else None, cluster, self.folder)
+        return self.with_files({FILE: environment.manifest}, environment=environment)
 
     def type_of(self, task):
         """Returns the cluster's name for a pytasks._api.task.Task of this script."""
