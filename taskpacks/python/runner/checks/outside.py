@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import posix
 
-from pytasks._checks.written_files import MAX_NAMES, listing
+from pytasks._checks.written_files import MAX_NAMES, listing, write_log
 
 from .changed_files import ChangedFiles
 
@@ -42,8 +42,5 @@ class OutsideWrites:
         secrets = [value for value in request.get("env", {}).values() if value]
         paths = sorted({path for path in paths if not any(secret in path for secret in secrets)})[:MAX_NAMES + 1]
         text = "pytasks: the task wrote, or tried to write, outside of its folder, so these files are lost: %s.\n"
-        try:
-            os.write(2, (text % listing(paths)).encode() if paths else b"")
-        except OSError:
-            pass  # as above
+        write_log(2, (text % listing(paths)).encode() if paths else b"")
         return paths

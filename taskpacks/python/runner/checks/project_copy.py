@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 
 from pytasks._base import patches
-from pytasks._checks.written_files import listing
+from pytasks._checks.written_files import listing, write_log
 from pytasks._source.application import FOLDER
 
 from .changed_files import ChangedFiles
@@ -54,10 +54,7 @@ class ProjectCopy(ChangedFiles):
         while self.opened:
             paths.append(self.opened.pop())
         if paths:
-            try:
-                os.write(fd, self.note(paths, returned))
-            except OSError:
-                pass  # the task has closed the descriptor
+            write_log(fd, self.note(paths, returned))
 
     def note(self, paths: Iterable[str], returned: Container[str] = (), who: str = "the task") -> bytes:
         """Returns the line for a log, or nothing. returned has the real paths of the files that the caller gets."""

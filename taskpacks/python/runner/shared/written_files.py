@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import threading
 
 from pytasks._base import patches
+from pytasks._checks.written_files import write_log
 
 from ..checks.project_copy import EVENTS, ProjectCopy
 from .call import SharedCall, running
@@ -44,8 +44,7 @@ class SharedWrites:
                     own |= self.unclaimed
                     self.unclaimed = set()
                 elif all(other.output is None for other in others):
-                    with contextlib.suppress(OSError):  # a task has closed the descriptor
-                        os.write(2, self.project.note(self.unclaimed, who="a task of this process"))
+                    write_log(2, self.project.note(self.unclaimed, who="a task of this process"))
                     self.unclaimed = set()
         if own:
             call.log(self.project.note(own, {os.path.realpath(path) for path in call.returned}))

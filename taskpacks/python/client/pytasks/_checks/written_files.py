@@ -72,10 +72,7 @@ class WrittenFiles:
         names = self.names() if names is None else names
         if names:
             text = "pytasks: the task wrote files that it did not return, so they are deleted: %s. " % listing(names)
-            try:
-                os.write(fd, (text + "To keep a file, return pytasks.File(path).\n").encode())
-            except OSError:
-                pass  # the task has closed the descriptor
+            write_log(fd, (text + "To keep a file, return pytasks.File(path).\n").encode())
 
     def _entries(self) -> List[str]:
         """Returns the paths in the folder. Most calls write nothing, and a stat is faster than reading the folder."""
@@ -113,6 +110,13 @@ def files_in(paths: List[str]) -> Iterator[str]:
             todo += [os.path.join(path, name) for name in sorted(os.listdir(path), reverse=True)]
         except OSError:
             pass  # a socket, a named pipe or an unreadable folder
+
+
+def write_log(fd: int, line: bytes) -> None:
+    try:
+        os.write(fd, line)
+    except OSError:
+        pass  # the task has closed the descriptor
 
 
 def listing(names: Sequence[str]) -> str:
