@@ -115,12 +115,9 @@ class FolderCopy:
             known = self.caches.get(getattr(function, "__qualname__", "")) if is_own else None
             return known[helper] if known else original(function, *args, **options)
 
-        def adapt(joblib: Any) -> None:
-            for helper in "get_func_name", "get_func_code":
-                patches.wrap(joblib, helper, as_for_caller, helper)
-
         if self.caches:
-            patches.after_import("joblib.memory", adapt)
+            for helper in "get_func_name", "get_func_code":
+                patches.wrap_on_import("joblib.memory", helper, as_for_caller, helper)
 
     def note_writes(self, fd: int) -> None:
         """Tells a node that cannot see system calls which files Python appends to: see readAppends in writes.go."""

@@ -80,10 +80,10 @@ def wrap(owner: Any, name: str, hook: Callable[..., Any], *first: Any) -> None:
             replace(accessor, alias, patch.value)
 
 
-def wrap_on_import(module: str, path: str, hook: Callable[..., Any]) -> None:
+def wrap_on_import(module: str, path: str, hook: Callable[..., Any], *first: Any) -> None:
     """Wraps a function of a module, or a method such as "Popen.wait", now or as soon as the module is imported."""
     cls, _, name = path.rpartition(".")
-    after_import(module, lambda found: wrap(getattr(found, cls, None) if cls else found, name, hook))
+    after_import(module, lambda found: wrap(getattr(found, cls, None) if cls else found, name, hook, *first))
 
 
 def new_wrapper(owner: Any, name: str, original: Any) -> Patch:

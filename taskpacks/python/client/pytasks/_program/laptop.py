@@ -97,8 +97,9 @@ class Laptop:
         if self.is_windows:
             self.adapt_paths()
         wrap(os.path, "expanduser", self.expand)
-        for name in NATIVE:
-            after_import(name, self.adapt_native)
+        for library, names in NATIVE.items():
+            for name in names:
+                wrap_on_import(library, name, self.with_path, name)
 
     # ---- Finding files ----
 
@@ -168,10 +169,6 @@ class Laptop:
         """pandas and pyarrow call expanduser before they give a path to native code."""
         path = original(self.convert(path))
         return path if is_program(caller()) else self.place(path)
-
-    def adapt_native(self, module: Any) -> None:
-        for name in NATIVE[module.__name__]:
-            wrap(module, name, self.with_path, name)
 
     def hint_for(self, message: str) -> str:
         """Explains an error of a library that has opened a file without Python."""
@@ -274,7 +271,8 @@ class Laptop:
         wrap(os, "scandir", scan)
         after_import("pathlib", self.adapt_pathlib)
         after_import("glob", self.adapt_glob)
-        after_import("fnmatch", adapt_fnmatch)
+        for name in "fnmatch", "filter":
+            wrap_on_import("fnmatch", name, match)
         wrap_on_import("tarfile", "TarFile.gettarinfo", self.describe)
         codecs.register(lambda name: codecs.lookup(self.encoding or "utf-8") if name in ("ansi", "mbcs") else None)
 
@@ -368,14 +366,10 @@ class Entries:
     __enter__, __exit__ = __iter__, close
 
 
-def adapt_fnmatch(fnmatch: Any) -> None:
-    def match(original: Any, name: Any, pat: Any) -> Any:
-        frame = caller()
-        is_users = is_program(frame) or frame.f_globals.get("__name__") == "shutil"  # as in ignore_patterns
-        return original(name, any_case(pat) if isinstance(pat, str) and is_users else pat)
-
-    for name in "fnmatch", "filter":
-        wrap(fnmatch, name, match)
+def match(original: Any, name: Any, pat: Any) -> Any:
+    frame = caller()
+    is_users = is_program(frame) or frame.f_globals.get("__name__") == "shutil"  # as in ignore_patterns
+    return original(name, any_case(pat) if isinstance(pat, str) and is_users else pat)
 
 
 def any_case(pattern: str) -> str:
