@@ -57,7 +57,7 @@ def describe_error(pack, err, whose):
                 message += READ_ONLY_HINT
             elif pack.script and isinstance(err, FileNotFoundError) and not has_folder:
                 message += BESIDE_HINT
-        elif isinstance(err, OSError) and is_refused(err) and is_linked(pack, err.filename):
+        elif isinstance(err, OSError) and is_refused(err) and leads_into(err.filename, pack.folder):
             message += READ_ONLY_HINT
         elif isinstance(err, OSError) and any(" %s " % (err.filename,) in sentence for sentence in denied):
             message, denied = ". ".join([message, *denied]), []
@@ -207,18 +207,14 @@ def refused_data(copy, err):
 
 def is_in_shared_folder(err):
     """Reports whether the code has tried to write to the working directory of a shared process."""
-    if not isinstance(err, PermissionError) or not getattr(runtime.runtime, "is_shared", False):
-        return False
-    try:
-        return os.path.realpath(os.fsdecode(err.filename)).startswith(os.getcwd() + os.sep)
-    except (OSError, TypeError, ValueError):
-        return False
+    is_shared = getattr(runtime.runtime, "is_shared", False)
+    return isinstance(err, PermissionError) and is_shared and leads_into(err.filename, os.curdir)
 
 
-def is_linked(pack, path):
-    """Reports whether a path leads to the pack's files through a link, as relative ones do in an application."""
+def leads_into(path, folder):
+    """Reports whether a path leads into a folder, also through a link, as relative ones do in an application."""
     try:
-        return os.path.realpath(os.fsdecode(path)).startswith(os.path.realpath(pack.folder) + os.sep)
+        return os.path.realpath(os.fsdecode(path)).startswith(os.path.realpath(folder) + os.sep)
     except (OSError, TypeError, ValueError):
         return False
 

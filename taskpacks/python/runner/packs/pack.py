@@ -243,7 +243,8 @@ class Script(Pack):
         self.has_calls = bool(manifest.get("calls"))
         self.conventions = self.release.startswith("script+") and manifest.get("python_flags", {}).get("conventions")
         self.imports = manifest.get("imports", ())  # modules that register something
-        self.includes_files = bool(manifest.get("include")) and "_PYTASKS_FOLDER" not in os.environ
+        self.included = manifest.get("include")
+        self.includes_files = bool(self.included) and "_PYTASKS_FOLDER" not in os.environ
         self.modules.plans = manifest.get("plans", {})
         self.modules.is_run_twice = "run_twice" in manifest
         if "_PYTASKS_FOLDER" in os.environ:
@@ -277,7 +278,7 @@ class Script(Pack):
         from pytasks._program.workdir import open_for
 
         self.follow_caller()
-        self.workdir = None if self.folder_copy else open_for(self.folder, self.script)
+        self.workdir = None if self.folder_copy else open_for(self.folder, self.script, self.included)
         if self.folder_copy:
             self.folder_copy.share_caches(self.modules.script_module())
         argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script

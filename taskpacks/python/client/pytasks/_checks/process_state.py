@@ -120,11 +120,7 @@ def check_assigned() -> None:
 
 def changed_variables() -> list[str]:
     """Returns the variables that may have changed since the start of this process."""
-    try:
-        with open("/proc/self/environ", "rb") as file:
-            at_start = file.read().split(b"\0")
-    except OSError:  # only Linux has it
-        at_start = []
+    at_start = read("/proc/self/environ").split(b"\0")  # only Linux has it
     names = sorted(filter(DECIDED.fullmatch, os.environ))
     return [name for name in names if os.fsencode(name + "=" + os.environ.get(name, "")) not in at_start]
 

@@ -5,7 +5,6 @@ once. Before each call, it undoes what the last one has changed."""
 
 from __future__ import annotations
 
-import json
 import os
 
 from .._base.errors import SEND_FOLDER
@@ -18,13 +17,8 @@ if TYPE_CHECKING:
 COPIED_AT = 1_000_000_000
 
 
-def open_for(folder: str, script: str) -> Optional[WorkingDirectory]:
-    """Creates and enters the working directory of a script. Returns None if it includes no files."""
-    try:
-        with open(os.path.join(folder, "package.json"), "rb") as file:
-            listed = json.load(file).get("include")
-    except (OSError, ValueError):
-        return None
+def open_for(folder: str, script: str, listed: object) -> Optional[WorkingDirectory]:
+    """Creates and enters the working directory of a script. Returns None if its manifest has listed no files."""
     if not isinstance(listed, list):
         return None
     paths = [os.path.normpath(path) for path in listed if isinstance(path, str)]

@@ -15,6 +15,7 @@ from .._base import runtime
 from .._base.frames import ThreadFrames
 from .._base.text import decode_source
 from . import own_modules
+from .exact_default import read_file
 from .statements import bound_by, called, changed_by, is_main_check, parse_again, same_scope, statements
 
 Scope = Dict[str, Any]  # the variables of a module
@@ -194,13 +195,7 @@ def in_order(steps: Iterable[tuple[Scope, ast.stmt]]) -> list[tuple[Scope, ast.s
 
 def read(file: str) -> bytes:
     """Returns the content of a file, if possible as it was when the program imported it."""
-    try:
-        if file not in runtime.sources:
-            with open(file, "rb") as source:
-                return source.read()
-        return bytes(runtime.sources[file])
-    except OSError:
-        return b""
+    return bytes(runtime.sources[file]) if file in runtime.sources else read_file(file) or b""
 
 
 def cell_of(file: str) -> Cell:
