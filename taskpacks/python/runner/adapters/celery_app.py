@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import re
 from operator import attrgetter
-from typing import Any, Callable, Dict, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Tuple
 
 from pytasks._adapter import KEYWORDS, params_of, summary_of
 from pytasks._program import hooks
@@ -129,14 +130,9 @@ class CeleryTask:
     def __init__(self, pack: Any, worker: Any, task: Any) -> None:
         self.pack, self.worker, self.task = pack, worker, task
         self.name: str = pack.type_name(task.name)
-        self.known_spec: Optional[Dict[str, Any]] = None
 
+    @functools.lru_cache(maxsize=None)
     def spec(self) -> Dict[str, Any]:
-        if self.known_spec is None:
-            self.known_spec = self.read_spec()
-        return self.known_spec
-
-    def read_spec(self) -> Dict[str, Any]:
         from pytasks.celery import _describe, _messages, _publish
 
         app, call = self.worker.app, _messages.describe_call(self.task)

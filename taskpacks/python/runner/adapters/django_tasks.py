@@ -6,6 +6,7 @@ import importlib
 import os
 import re
 import sys
+from functools import partial
 from typing import Any, Dict, Iterator, List, Tuple
 
 from pytasks._source.exact_default import read_file
@@ -154,8 +155,7 @@ class DjangoTask:
 
     def spec(self) -> Dict[str, Any]:
         from pytasks import _adapter
-        from pytasks.django._task_results import call_of, priority_of
-        from pytasks.django._task_results import KEY
+        from pytasks.django._task_results import KEY, call_of, priority_of
 
         task, call = self.task, call_of(self.task)
         optional: Dict[str, Any] = {
@@ -172,8 +172,5 @@ class DjangoTask:
     def run_raw(self, arguments: Dict[str, Any]) -> Any:
         from pytasks.django._task_worker import Attempt
 
-        return Attempt(self.task, arguments, self.aliases, self.describe).run()
-
-    def describe(self, err: BaseException) -> Dict[str, Any]:
-        frame: Dict[str, Any] = describe_error(self.pack, err, "the task")
-        return frame
+        describe = partial(describe_error, self.pack, whose="the task")
+        return Attempt(self.task, arguments, self.aliases, describe).run()

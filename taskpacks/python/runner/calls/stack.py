@@ -18,7 +18,19 @@ def describe(main_thread, main_task, pack):
     runs in the thread with the id main_thread. If it is async, main_task is its asyncio task. pack is the folder
     of its code."""
     with ThreadFrames():
-        parts = collect(main_thread, main_task, pack)
+        stacks = sys._current_frames()
+        names = {thread.ident: thread.name for thread in threading.enumerate()}
+        parts = []
+        for ident in sorted(stacks, key=lambda ident: ident != main_thread):
+            frames = list(traceback.walk_stack(stacks[ident]))
+            files = [frame.f_code.co_filename for frame, _ in frames]
+            runs_pack = any(file.startswith(pack) for file in files)
+            if ident != main_thread and not runs_pack and any(file.startswith(OWN) for file in files):
+                continue  # a thread of pytasks
+            waiting = sorted(waiting_tasks(frames), key=lambda task: (task is not main_task, task.get_name()))
+            if runs_pack or not waiting:  # otherwise, the thread only waits for the asyncio tasks
+                parts.append(("Thread %s" % names.get(ident, ident), frames))
+            parts += [("asyncio task %s" % task.get_name(), suspended_frames(task.get_coro())) for task in waiting]
     return as_text(parts)
 
 
@@ -41,24 +53,6 @@ def as_text(parts):
     return "\n".join(
         "%s (most recent call last):\n%s" % (name, "".join(format_frames(frames))) for name, frames in parts
     )
-
-
-def collect(main_thread, main_task, pack):
-    """Returns the title and the frames of each stack."""
-    stacks = sys._current_frames()
-    names = {thread.ident: thread.name for thread in threading.enumerate()}
-    parts = []
-    for ident in sorted(stacks, key=lambda ident: ident != main_thread):
-        frames = [(frame, line) for frame, line in traceback.walk_stack(stacks[ident])]
-        files = [frame.f_code.co_filename for frame, _ in frames]
-        runs_pack = any(file.startswith(pack) for file in files)
-        if ident != main_thread and not runs_pack and any(file.startswith(OWN) for file in files):
-            continue  # a thread of pytasks
-        waiting = sorted(waiting_tasks(frames), key=lambda task: (task is not main_task, task.get_name()))
-        if runs_pack or not waiting:  # otherwise, the thread only waits for the asyncio tasks
-            parts.append(("Thread %s" % names.get(ident, ident), frames))
-        parts += [("asyncio task %s" % task.get_name(), suspended_frames(task.get_coro())) for task in waiting]
-    return parts
 
 
 def format_frames(frames):

@@ -35,17 +35,13 @@ class Lookups:
 
     def __init__(self, pack: Any, request: Dict[str, Any]) -> None:
         self.pack, workdir = pack, pack.workdir
+        self.copy = pack.folder_copy  # of the caller's folder; None if that has not come along
         self.start = os.path.join(workdir.root, workdir.inside).rstrip(os.sep) if workdir else request["dir"]
         self.root = workdir.root if workdir else self.start
         self.private = request["tmp"], os.environ.get("HOME") or request["tmp"]
         self.secrets = [value for value in request.get("env", {}).values() if value]
         self.room = MAX_NAMES
         self.found: Dict[str, Dict[Any, Any]] = {}  # by kind, then by what makes a note new
-
-    @property
-    def copy(self) -> Any:
-        """The copy of the caller's folder, or None if that has not come along."""
-        return self.pack.folder_copy
 
     def notes(self) -> Dict[str, Any]:
         named = self.found.pop("named", {})

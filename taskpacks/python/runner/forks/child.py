@@ -14,7 +14,7 @@ import os
 import struct
 import sys
 import time
-from typing import Any, Dict, List, NoReturn
+from typing import Any, Dict, List
 
 from pytasks._base import runtime
 
@@ -43,9 +43,6 @@ class Forker:
             self.libc = None
             return
         self.libc.prctl(PR_CAP_AMBIENT, *map(ctypes.c_ulong, (PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)))
-
-    def is_usable(self) -> bool:
-        return self.libc is not None
 
     def give_up(self) -> None:
         self.orders.close()
@@ -94,7 +91,10 @@ class Forker:
             if not node.recv(1):  # until the node has set its limits
                 os._exit(1)
         except BaseException as err:
-            fail(node, err)
+            try:
+                node.send(repr(err).encode(errors="replace"))
+            finally:
+                os._exit(1)
         node.close()
         self.move(order["env"], order["home"], order["dir"])
 
@@ -165,10 +165,3 @@ class Forker:
             setattr(sys.modules["multiprocessing.process"], "ORIGINAL_DIR", directory)
         if self.worker.pack.folder_copy:
             self.worker.pack.folder_copy.locate()
-
-
-def fail(node: Any, err: BaseException) -> NoReturn:
-    try:
-        node.send(repr(err).encode(errors="replace"))
-    finally:
-        os._exit(1)

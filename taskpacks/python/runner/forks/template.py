@@ -41,7 +41,7 @@ def serve(worker: Any) -> float:
         report = {"why": "each worker has the folder at another path on this node", "stage": "libraries"}
     hazards = Hazards(pack, settings["home"], settings["tmp"])
     with hazards.questions.watching():
-        refusal = load(pack, report["stage"], hazards) if forker.is_usable() else ("this Python lacks ctypes", "")
+        refusal = load(pack, report["stage"], hazards) if forker.libc else ("this Python lacks ctypes", "")
     worker.channel.write('{"loaded":true}')
     frame = worker.channel.read()
     if frame is None:

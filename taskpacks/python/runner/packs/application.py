@@ -90,10 +90,8 @@ class Application(Pack):
             sys.argv = argv
             os.chdir(start)
         self.is_loaded = True
-        for task in list(self.tasks.values()):
-            warning = isinstance(task, Task) and task.find_wrapper(warn)
-            if warning:
-                self.warnings.append(warning)
+        warnings = [task.find_wrapper(warn) for task in list(self.tasks.values()) if isinstance(task, Task)]
+        self.warnings += filter(None, warnings)
 
     def share_path(self) -> None:
         """Lets the Python programs that tasks start, such as manage.py, import pytasks and the project."""

@@ -105,9 +105,6 @@ class ResultReader(TypeReader):
     imports = False  # nothing is converted, so a slow import would not be worth it
     knows_all = False  # results are described by their conversions
 
-    def __init__(self):
-        super().__init__(strict=False)
-
     def read_generic(self, hint):
         origin, args = split(hint)
         if origin in (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator):
@@ -138,4 +135,4 @@ def read_result(task):
     annotation = found.return_annotation
     if annotation is found.empty or task.ignore_result:
         return {"kind": "any"}
-    return with_annotation_text(ResultReader().read(hint_in(task.fn, annotation))[0], annotation)
+    return with_annotation_text(ResultReader(strict=False).read(hint_in(task.fn, annotation))[0], annotation)

@@ -88,10 +88,6 @@ def is_starting(frame: FrameType | None) -> bool:
     return False
 
 
-def is_wait(frame: FrameType) -> bool:
-    return frame.f_code is threading.Condition.wait.__code__
-
-
 class Stopper:
     """Watches the stopped calls until they have ended."""
 
@@ -167,7 +163,8 @@ def waker_for(frame: FrameType) -> Callable[[], object]:
     """Returns a function that ends the wait of a thread, given its innermost frame."""
     if frame.f_code is sleep.__code__ and "waiter" in frame.f_locals:
         return frame.f_locals["waiter"].release  # type: ignore[no-any-return]
-    if is_wait(frame) and "waiter" in frame.f_locals:  # also of an Event, a Queue or a Future
+    is_wait = frame.f_code is threading.Condition.wait.__code__  # also of an Event, a Queue or a Future
+    if is_wait and "waiter" in frame.f_locals:
         condition, waiter = frame.f_locals["self"], frame.f_locals["waiter"]
         return lambda: (condition._waiters.remove(waiter), waiter.release())
     for name, owner in innermost(frame):

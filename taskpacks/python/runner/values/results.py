@@ -114,7 +114,8 @@ class Results:
         try:
             text = self.choose(value)
         except JSONError as err:
-            is_advised = "use pytasks.File" not in str(err) and self.could_be_exact(value)
+            may_help = "use pytasks.File" not in str(err) and self.request.get("tags") and not self.is_exact
+            is_advised = may_help and self.original(value, SMALL_ITEM) is not None
             advice = ". With @task(exact=True), it can be sent" if is_advised else ""
             raise ResultError(str(err) + advice) from None
         except RecursionError:
@@ -129,9 +130,6 @@ class Results:
                 text, self.messages = noted, []
         self.room -= len(text) + 1
         return text
-
-    def could_be_exact(self, value: Any) -> bool:
-        return bool(self.request.get("tags")) and not self.is_exact and self.original(value, SMALL_ITEM) is not None
 
     def choose(self, value: Any) -> str:
         if (value is None or type(value) is int and value.bit_length() < 64) and not self.files.paths:

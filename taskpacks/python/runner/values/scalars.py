@@ -154,10 +154,6 @@ def to_range(cls: Any, numbers: Any) -> Any:
     return made
 
 
-def to_timedelta64(cls: Any, seconds: float) -> Any:
-    return cls(round(seconds * 1e6), "us")
-
-
 def to_tensor(cls: Any, values: Any) -> Any:
     """null becomes NaN, because NaN is null in JSON."""
     def numbers(value: Any) -> Any:
@@ -203,7 +199,7 @@ SCALARS: Dict[str, Tuple[Kind, Callable[[Any, Any], Any]]] = {
     "numpy.datetime64": (TEXT, call),
     "numpy.dtype": (TEXT, call),
     "numpy.str_": (TEXT, call),
-    "numpy.timedelta64": (NUMBER, to_timedelta64),
+    "numpy.timedelta64": (NUMBER, lambda cls, seconds: cls(round(seconds * 1e6), "us")),
     "pandas.Index": ({"kind": "list"}, call),
     "pandas.Timestamp": ({"kind": "datetime"}, call),
     "polars.DataFrame": (ROWS, to_table),
