@@ -29,7 +29,7 @@ from .._executor.store import Unchanged
 from .._program.pickling import Input, is_atom
 from .._transport.features import UPGRADE, has_nodes_below
 from .._values.failures import ClusterError, TaskFailed
-from .graph import HAS_NODES, Chain, Graph, utils
+from .graph import HAS_NODES, Chain, Graph, name_of, utils
 from .steps import run_steps
 
 
@@ -194,7 +194,7 @@ class Computation:
             dispatcher.queue.submitter.expect(len(calls))
         try:
             for chain, call in calls.items():
-                name, future = prefix_of(chain.name), self.futures.setdefault(chain, Future())
+                name, future = prefix_of(name_of(chain.keys[-1])), self.futures.setdefault(chain, Future())
                 job = jobs.get(name) or jobs.setdefault(name, Calls(name, run, 1))
                 job.is_eager, call.code = True, code
                 # Values are downloaded ahead, unless nobody needs them here, or they are written and may be too many.

@@ -90,10 +90,6 @@ class Chain:
         self.readers: List[Chain] = []
         self.is_wanted = False  # the program needs its value
 
-    @property
-    def name(self) -> str:
-        return name_of(self.keys[-1])
-
 
 class Graph:
     """The part of a graph that some keys need. chains is in Dask's order, and each comes after its inputs."""

@@ -20,7 +20,7 @@ from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._source.sources import UNSET, Scope, imports_in, is_own
-from .._source.statements import CACHED, DEFINITIONS, MEMO, bound_by, chain_of
+from .._source.statements import CACHED, DEFINITIONS, FUNCTIONS, MEMO, bound_by, chain_of
 from .._transport.features import UPGRADE, has_nodes_below
 from . import pickling, state
 from .comparison import (
@@ -139,9 +139,11 @@ def is_made_as_written(scope: Scope, node: Any, origins: Origins) -> bool:
     """A decorator may return any function. A library may keep the values from the body of a class anywhere."""
     value = scope.get(node.name, UNSET)
     if is_built(value):
-        origin = origins.of_parts(scope, [*node.decorator_list, *(one for one in node.body if not is_method(one))])
+        body = [one for one in node.body if not isinstance(one, FUNCTIONS)]
+        origin = origins.of_parts(scope, [*node.decorator_list, *body])
         return not origin.is_input and origin.unknown <= set(map(package_of, (type(value), *value.__mro__)))
-    for decorator in node.decorator_list if is_method(node) else ():  # it may leave a function alone only here
+    decorators = node.decorator_list if isinstance(node, FUNCTIONS) else []
+    for decorator in decorators:  # it may leave a function alone only here
         call = vars(decorator).setdefault("as_call", ast.Call(decorator, [], []))  # Origins needs it to stay
         if not names_wrapper(scope, decorator) and not origins.of_parts(scope, [call]).is_certain:
             return False
@@ -152,10 +154,6 @@ def names_wrapper(scope: Scope, decorator: ast.expr) -> bool:
     """Reports whether a decorator is like task or lru_cache(8), which leave the results of a function as they are."""
     chain = chain_of(decorator.func if isinstance(decorator, ast.Call) else decorator)
     return bool(chain) and package_of(in_modules(scope.get(chain[0]), chain[1:])) in ("pytasks", *WRAPPERS)
-
-
-def is_method(node: ast.stmt) -> bool:
-    return isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
 
 
 def is_built(cls: Any) -> bool:

@@ -31,7 +31,8 @@ def is_spelled_out(variable: Variable, origins: Origins) -> bool:
         values = [evaluate(node, variable.scope, origins) for node in expressions_for(variable, origins)]
     if not values or not all(is_equal(value, variable.value) for value in values):
         return False
-    return origins.of_side_effects(variable).is_certain  # or they may have changed it only on a worker
+    side_effects = origins.statements_around(variable)
+    return origins.of_steps(side_effects).is_certain  # or they may have changed it only on a worker
 
 
 def is_equal(made: object, value: object) -> bool:

@@ -658,8 +658,7 @@ def defines(cell: Cell | None, node: ast.AST | None, code: types.CodeType) -> bo
     """Reports whether a node has the function or lambda with some code. A notebook may have several with one name."""
     if cell is None or node is None:
         return False
-    kinds = ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda
-    parts: list[Any] = [part for part in ast.walk(node) if isinstance(part, kinds)]
+    parts: list[Any] = [part for part in ast.walk(node) if isinstance(part, (*FUNCTIONS, ast.Lambda))]
     places = {(getattr(part, "name", "<lambda>"), first_line(part)) for part in parts}
     if (code.co_name, code.co_firstlineno) not in places:
         return False

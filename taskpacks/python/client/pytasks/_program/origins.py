@@ -191,9 +191,6 @@ class Origins:
             )
         ]
 
-    def of_side_effects(self, variable: Variable) -> Origin:
-        return self.of_steps(self.statements_around(variable))
-
     def of_variable(self, variable: Variable) -> Origin:
         """Returns the origin of the statements that assign a variable."""
         return self.of_steps(self.makers_of(variable) + self.statements_around(variable, by_name=True))

@@ -282,9 +282,7 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
     if "list" in packed or "tuple" in packed:
         return list(map(unpack, packed["list"])) if "list" in packed else tuple(map(unpack, packed["tuple"]))
     module, name = packed.get("name") or packed["new"]
-    found: Any = module_for(module, load=True)
-    for step in filter(None, str(name).split(".")):
-        found = getattr(found, step)
+    found: Any = functools.reduce(getattr, filter(None, str(name).split(".")), module_for(module, load=True))
     if "name" in packed:
         return found
     value = found.__new__(found)
@@ -309,8 +307,7 @@ def marker(module: str, name: str) -> object:
         found: object = module_for(module, load=True)
     except ImportError:  # then no code here can compare with it
         return float("nan") if name == "nan" else object()
-    for step in name.split("."):
-        found = get(found, step)
+    found = functools.reduce(get, name.split("."), found)
     return found if type(found) in (object, float) and found is not UNSET else object()
 
 

@@ -111,9 +111,7 @@ def contains(folder: str, name: str, pattern: bytes) -> bool:
 
 
 def without_branch(name: str) -> str:
-    for suffix in "-master", "-main":
-        name = name[:-len(suffix)] if name.endswith(suffix) else name
-    return name
+    return re.sub(r"(-main)?(-master)?\Z", "", name)
 
 
 def pack_name(name: str) -> str:

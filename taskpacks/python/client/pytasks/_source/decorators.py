@@ -20,10 +20,9 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 from .._base.runtime import original
 from .._base.signature import signature as signature_of
 from .exact_default import read_file
-from .statements import first_line, is_main_check
+from .statements import DEFINITIONS, FUNCTIONS, first_line, is_main_check
 
 Function = Callable[..., Any]
-Definition = (ast.FunctionDef, ast.AsyncFunctionDef)
 METHODS = ("remote", "submit", "stream", "map", "options")  # that @task adds to a function
 ADVICE = "put @task above the other decorators of a function at the top level of its file"
 
@@ -59,7 +58,7 @@ def wrapper_of(fn: Function, source: bytes) -> Optional[Function]:
     in_cell = inner.__code__.co_filename != inner.__globals__.get("__file__")  # then source has other line numbers
     wrapped = found = False
     for node in statements(ast.parse(source).body):
-        if isinstance(node, Definition) and node.name == fn.__name__:
+        if isinstance(node, FUNCTIONS) and node.name == fn.__name__:
             found = in_cell or first_line(node) == inner.__code__.co_firstlineno
             wrapped = found and len(node.decorator_list) > 1
         elif isinstance(node, (ast.Assign, ast.AnnAssign)) and has_name(node, fn.__name__, ast.Store):
@@ -85,7 +84,7 @@ def statements(body: List[ast.stmt]) -> Iterator[ast.stmt]:
         yield node
         if isinstance(node, ast.If) and is_main_check(node.test):
             yield from statements(node.orelse)
-        elif not isinstance(node, (*Definition, ast.ClassDef)):
+        elif not isinstance(node, DEFINITIONS):
             for block in "body", "handlers", "cases", "orelse", "finalbody":
                 yield from statements(getattr(node, block, []))
 
@@ -98,7 +97,7 @@ def has_decorator_above(fn: Function, source: bytes) -> bool:
     """Reports whether the definition of a task's function has a decorator above @task."""
     line = original(fn).__code__.co_firstlineno
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, Definition) and len(node.decorator_list) > 1 and first_line(node) == line:
+        if isinstance(node, FUNCTIONS) and len(node.decorator_list) > 1 and first_line(node) == line:
             top = getattr(node.decorator_list[0], "func", node.decorator_list[0])
             return getattr(top, "attr", getattr(top, "id", "")) != "task"
     return False

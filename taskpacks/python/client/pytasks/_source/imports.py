@@ -108,7 +108,7 @@ class Files:
         if found and found[0][0].endswith("/__init__.py") and not self.path_of(found[0][1]):
             package = os.path.dirname(found[0][1])
             if not own_modules.is_too_wide(package) and not full_in(package, self.base):
-                compiled += [full for full in own_modules.files_in(package) if is_extension(full)]
+                compiled += [full for full in own_modules.files_in(package) if full.endswith((".so", ".pyd"))]
         if compiled:
             self.left_out[top if found[0][1] not in map(self.full_path, self.find(top)) else name] = (
                 "it is not sent, because %s is compiled for one platform: build a wheel, and list it in the script's"
@@ -203,12 +203,11 @@ class Files:
 
     def add_pattern(self, pattern):
         """Adds the files that match a pattern. It is relative to the script's folder."""
-        found = False
-        for full in self.matches(pattern):
+        found = list(self.matches(pattern))
+        for full in found:
             path = os.path.relpath(full, self.base).replace(os.sep, "/")
             if path.startswith("../"):
                 raise ValueError("%s: include = [%r]: the files must be in %s" % (self.script, pattern, self.base))
-            found = True
             self.included.add(path)
             if path not in self.contents:
                 self.add(path)
@@ -279,10 +278,6 @@ def state_of(file):
 
 def full_in(path, folder):
     return (path + os.sep).startswith(os.path.join(folder, ""))
-
-
-def is_extension(file):
-    return file.endswith((".so", ".pyd"))
 
 
 def required_by(source, path):
