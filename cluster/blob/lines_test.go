@@ -76,7 +76,7 @@ func TestLine(t *testing.T) {
 		"stalled": {wait(time.Hour), 1, 3},
 		"slow":    {wait(20 * chunkTime), 1, 8},
 		"short":   {func(_ context.Context, b []byte) ([]byte, error) { return b[1:], nil }, 1, 12},
-		"damaged": {func(context.Context, []byte) ([]byte, error) { return make([]byte, chunk), nil }, 3, 25},
+		"damaged": {func(context.Context, []byte) ([]byte, error) { return make([]byte, chunk), nil }, 3, 2 * 25}, // two read after c
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

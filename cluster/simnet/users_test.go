@@ -41,6 +41,7 @@ func bad(n *Network) {
 }
 
 func TestMemberlist(t *testing.T) {
+	const settle = 10 * time.Minute // lost gossip is repaired only by a full exchange, with one random member in 30 s
 	synctest.Test(t, func(t *testing.T) {
 		n := New(7)
 		bad(n)
@@ -86,21 +87,21 @@ func TestMemberlist(t *testing.T) {
 			start(ips[i])
 			join(ips[i], ips[0])
 		}
-		wait(t, "all see all", time.Minute, see(ips...))
+		wait(t, "all see all", settle, see(ips...))
 
 		n.Host(ips[4]).Crash()
 		lists[ips[4]].Shutdown()
-		wait(t, "the crash is noticed", time.Minute, see(ips[:4]...))
+		wait(t, "the crash is noticed", settle, see(ips[:4]...))
 		start(ips[4])
 		join(ips[4], ips[1])
-		wait(t, "the restarted one is seen", time.Minute, see(ips...))
+		wait(t, "the restarted one is seen", settle, see(ips...))
 
 		n.Partition(ips[:2], ips[2:])
-		wait(t, "the larger part is alone", time.Minute, see(ips[2:]...))
-		wait(t, "the smaller part is alone", time.Minute, see(ips[:2]...))
+		wait(t, "the larger part is alone", settle, see(ips[2:]...))
+		wait(t, "the smaller part is alone", settle, see(ips[:2]...))
 		n.HealAll()
 		join(ips[0], ips[4])
-		wait(t, "the parts are one again", time.Minute, see(ips...))
+		wait(t, "the parts are one again", settle, see(ips...))
 
 		if s := n.Stats(); s.PacketsLost == 0 || s.PacketsCut == 0 || s.PacketsDuplicated == 0 {
 			t.Errorf("faults without effect: %+v", s)
