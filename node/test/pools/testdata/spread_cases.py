@@ -3,6 +3,7 @@
 import atexit
 import concurrent.futures
 import contextlib
+import functools
 import io
 import multiprocessing
 import multiprocessing.pool
@@ -171,7 +172,7 @@ class SpreadTest(unittest.TestCase):
 
     def test_temporary_folder(self):
         with tempfile.TemporaryDirectory() as folder, self.says(folder), multiprocessing.Pool(1) as pool:
-            pool.map(touch, [os.path.join(folder, "made")])
+            pool.apply(functools.partial(touch, os.path.join(folder, "made")))
             self.assertEqual(os.listdir(folder), ["made"])
 
     def test_path_outside_of_the_folder(self):

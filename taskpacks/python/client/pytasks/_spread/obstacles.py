@@ -98,7 +98,8 @@ def find_path(values: Sequence[Any]) -> str:
     """Returns what the first path among some values needs of this machine, or ""."""
     temporary = {tempfile.gettempdir(), os.path.realpath(tempfile.gettempdir()), "/tmp", "/dev/shm"}
     program = [path for path in (sys.prefix, sys.base_prefix, *sys.path) if path and path not in temporary]
-    for part in (part for value in values for part in parts_of(value, Everything())):
+    # The function may be a partial, or the method of a library's object.
+    for part in (part for at, value in enumerate(values) for part in parts_of(value, Everything(), is_deep=at == 0)):
         text = os.fspath(part) if issubclass(type(part), (str, os.PathLike)) else None
         if not isinstance(text, str) or "\0" in text or not os.path.isabs(text) and not text.startswith(".."):
             continue
