@@ -108,7 +108,7 @@ class Printing(unittest.TestCase):
 
     def test_a_call_may_redirect_or_be_interrupted(self):
         self.assertEqual((self.output(redirect), self.result), (("shown\n", ""), b"python\nchild\n"))
-        self.assertRegex(self.output(interrupt)[0], r"\A(early\n)?late\n\Z")
+        self.assertEqual(self.output(interrupt)[0], "early\nlate\n")
 
     def test_the_log_has_the_last_words(self):
         self.assertRaises(BrokenProcessPool, self.output, crash)

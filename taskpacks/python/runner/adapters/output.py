@@ -69,7 +69,7 @@ class Observer:
         self.worker, self.pipes, self.alarm = worker, worker.echo_pipes.fds, Alarm()  # a debugger has no pipes
         self.lock, self.asking = threading.RLock(), threading.Lock()  # a signal handler may print at any time
         self.output: List[Tuple[int, bytearray]] = []
-        self.size, self.questions, self.is_on = 0, 0, False
+        self.size, self.questions, self.answers, self.is_on = 0, 0, 0, False
         self.live: Optional[Live] = None
 
     def begin(self, outward: Any) -> None:
@@ -113,7 +113,7 @@ class Observer:
         if not self.is_on or self.worker.forked:
             return
         with self.lock:
-            if self.asking.locked() or not any(map(has_unread, self.pipes[:3])):
+            if self.asking.locked() or self.answers == self.questions and not any(map(has_unread, self.pipes[:3])):
                 return
             bell, questions, answers = self.pipes[2:]
             with self.asking:
@@ -121,10 +121,13 @@ class Observer:
                 if has_unread(bell):
                     os.read(bell, 1 << 16)
                 os.write(questions, b"%d\n" % self.questions)
-                with os.fdopen(answers, "rb", closefd=False) as lines:  # an exception may have left an earlier answer
-                    answer = next(line for line in lines if line.startswith(b"%d " % self.questions))
-                for fd, text in zip((1, 2), answer[:-1].split(b" ")[1:]):
-                    self.add(fd, a2b_hex(text))
+                with os.fdopen(answers, "rb", closefd=False) as lines:
+                    # An exception may have left earlier answers, or the rest of one.
+                    while self.answers != self.questions:
+                        if len(fields := next(lines)[:-1].split(b" ")) == 3:
+                            self.answers = int(fields[0] or 0)
+                            self.add(1, a2b_hex(fields[1]))
+                            self.add(2, a2b_hex(fields[2]))
 
     def write(self, fd: int, log: Output, ours: Set[int], write: Callable[[Any], int], data: Any) -> int:
         if self.worker.forked or os.fstat(fd).st_ino not in ours:  # the call may have redirected the descriptor
