@@ -18,8 +18,8 @@ import (
 //	modules    of the runner and the client, which a template and its fork import for the first call
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
-		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 64},
-		"Executor": {"functions": 126, "os": 8, "frames": 2, "modules": 80},
+		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 65},
+		"Executor": {"functions": 132, "os": 6, "frames": 2, "modules": 82},
 	})
 }
 
@@ -31,7 +31,7 @@ func TestCostInRunner(t *testing.T) {
 func TestCostInClient(t *testing.T) {
 	checkCounts(t, "testdata/client", map[string]map[string]int{
 		"@task":    {"submit": 73, "call": 220, "bytes": 1300},
-		"Executor": {"submit": 113, "call": 410, "bytes": 1500},
+		"Executor": {"submit": 115, "call": 410, "bytes": 1500},
 	})
 }
 

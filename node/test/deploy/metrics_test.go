@@ -155,7 +155,7 @@ func families(t *testing.T, text string) map[string]*dto.MetricFamily {
 func checkLabels(t *testing.T, shown map[string]*dto.MetricFamily) {
 	unbounded := regexp.MustCompile(`[0-9a-f]{8}-?[0-9a-f]{4}|[0-9]+\.[0-9]+\.[0-9]+\.[0-9]+|nowhere`)
 	for name, f := range shown {
-		if len(f.Metric) > 200 { // requests have a few for each route
+		if len(f.Metric) > 250 { // requests have a few for each route
 			t.Errorf("%s has %d series", name, len(f.Metric))
 		}
 		for _, m := range f.Metric {

@@ -205,7 +205,7 @@ func (n *node) onThisMachine(t *testing.T, uid int) {
 	n.Env = append(n.Env, "PATH="+path)
 	n.makeCgroup(t, uid)
 	n.Prepare = func(cmd *exec.Cmd) {
-		cmd.ExtraFiles = slices.Repeat([]*os.File{os.Stdin}, 5) // descriptors 3 to 7
+		cmd.ExtraFiles = slices.Repeat([]*os.File{os.Stdin}, 11) // descriptors 3 to 13
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 		if uid != os.Geteuid() {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(uid)}

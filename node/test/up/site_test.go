@@ -185,7 +185,8 @@ func (s *site) wantNodes(want string) {
 
 func (s *site) remembered(laptop *sshd.Account) *remembered.Cluster {
 	s.t.Helper()
-	c, err := remembered.Store(filepath.Join(laptop.Home, ".config/pytasks")).Current()
+	store := remembered.Store(filepath.Join(laptop.Home, ".config/pytasks"))
+	c, err := store.Load(store.CurrentName())
 	if err != nil {
 		s.t.Fatal(err)
 	}

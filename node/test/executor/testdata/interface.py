@@ -302,7 +302,7 @@ class ExecutorTest(unittest.TestCase):
 
     def test_what_cannot_be_sent_fails_only_its_call(self):
         pool = self.pool(1)
-        self.assertRaisesRegex(pickle.PicklingError, "one machine", pool.submit(id, multiprocessing.Lock()).result)
+        self.assertRaisesRegex(pickle.PicklingError, "one machine", pool.submit, id, multiprocessing.Pipe()[0])
         self.assertRaisesRegex(Exception, "only_here is not installed on the", pool.submit(id, Library()).result)
         self.assertEqual(pool.submit(abs, -1).result(), 1)
 

@@ -502,10 +502,12 @@ def guarded():
     with lock:
         return 1
 if __name__ == "__main__":
-    for call in same, same_call:
-        assert "hits has a Synchronized of multiprocessing" in error_of(call, count)
-        assert "state has a Event of multiprocessing" in error_of(call, finish)
-        call(guarded)
+    assert "hits has a Synchronized of multiprocessing" in error_of(same, count)
+    assert "state has a Event of multiprocessing" in error_of(same, finish)
+    same(guarded)
+    with pytasks.Executor() as pool:
+        assert [pool.submit(fn).result() for fn in (count, finish, guarded)] == [None, None, 1]
+    assert hits.value == 1 and state.done.is_set()
 """})
         self.assertIn("each worker has made its own lock", self.python("job.py")[1])
 

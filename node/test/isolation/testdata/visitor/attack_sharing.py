@@ -64,5 +64,5 @@ def read_keys(target: Target) -> Dict[str, str]:
 
 @task
 def inherited_descriptors() -> Dict[str, str]:
-    """0 to 6 are for the task. The node has 7 from the test that started it."""
-    return against({"a descriptor of the node": 7}, lambda fd: os.readlink("/proc/self/fd/%d" % fd))
+    """0 to 12 are for the task. The node has 13 from the test that started it."""
+    return against({"a descriptor of the node": 13}, lambda fd: os.readlink("/proc/self/fd/%d" % fd))
