@@ -374,10 +374,8 @@ class TaskFuture(Future):
         done = loop.create_future()
 
         def wake(_):
-            try:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(lambda: done.done() or done.set_result(None))
-            except RuntimeError:
-                pass  # the loop is closed
 
         held = self.queue.watcher.held
         held[done] = self  # the event loop has only a weak reference to the asyncio task that waits here

@@ -8,41 +8,15 @@ from __future__ import annotations
 import collections
 import hashlib
 import os
-import threading
-from typing import Any, Callable, Deque, Generic, Iterator, Optional, Sequence, Tuple, TypeVar
+from typing import Callable, Deque, Iterator, Optional, Sequence, Tuple
 
+from .._transport.transfer import meanwhile
 from . import locks
 from .format import MAX_BLOCK, Block
 
-T = TypeVar("T")
 MARK = 64  # so many bytes stand for the beginning of a block
 REACH = 4  # how many blocks an insertion or a deletion may span
 AHEAD = max(2, min(4, os.cpu_count() or 1))  # how many blocks are hashed at once
-
-
-class Soon(Generic[T]):
-    """A call in another thread. Unlike a ThreadPoolExecutor, it also works while the program ends."""
-
-    def __init__(self, function: Callable[..., T], *args: Any) -> None:
-        self.error: Optional[BaseException] = None
-        self.thread = threading.Thread(target=self.run, args=(function, args), name="pytasks folder", daemon=True)
-        try:
-            self.thread.start()
-        except RuntimeError:
-            self.run(function, args)
-
-    def run(self, function: Callable[..., T], args: Sequence[Any]) -> None:
-        try:
-            self.value = function(*args)
-        except BaseException as err:
-            self.error = err
-
-    def get(self) -> T:
-        if self.thread.ident is not None:
-            self.thread.join()
-        if self.error is not None:
-            raise self.error
-        return self.value
 
 
 def read_block(fd: int, offset: int, size: int) -> Tuple[Block, bytes]:
@@ -52,16 +26,16 @@ def read_block(fd: int, offset: int, size: int) -> Tuple[Block, bytes]:
 
 def cut(fd: int, size: int, old: Sequence[Block], marks: Sequence[bytes]) -> Iterator[Tuple[Block, bytes]]:
     """Yields the blocks of a file with their content. marks has the first bytes of each old block, or is empty."""
-    ahead: Deque[Soon[Tuple[Block, bytes]]] = collections.deque()
+    ahead: Deque[Callable[[], Tuple[Block, bytes]]] = collections.deque()
     offset = end = number = misses = 0  # number is that of the old block that should be at offset
     first = 0  # the search never goes back before this old block, or it would cross a run of zeros byte by byte
     while offset < size:
         while len(ahead) < AHEAD and end < size:
             at = number + len(ahead)
             length = min(old[at].size if at < len(old) - 1 else MAX_BLOCK, size - end)
-            ahead.append(Soon(read_block, fd, end, length))
+            ahead.append(meanwhile(read_block, fd, end, length))
             end += length
-        block, data = ahead.popleft().get()
+        block, data = ahead.popleft()()
         number += 1
         misses = 0 if number <= len(old) and block.hash == old[number - 1].hash else misses + 1
         if 0 < misses <= REACH and marks:

@@ -52,11 +52,9 @@ class Reader:
             for start in range(0, len(found), AHEAD):
                 for path, info, _ in found[start:start + AHEAD] if hasattr(os, "posix_fadvise") else ():
                     if stat.S_ISREG(info.st_mode) and info.st_size <= MAX_BLOCK:
-                        try:
+                        with contextlib.suppress(OSError):  # read gets the same error
                             self.ahead[path] = locks.open_file(self.index.full(path))
                             os.posix_fadvise(self.ahead[path], 0, 0, os.POSIX_FADV_WILLNEED)
-                        except OSError:
-                            pass  # read gets the same error
                 yield from found[start:start + AHEAD]
         finally:
             while self.ahead:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import collections
 import struct
-from typing import Any, Deque, List
+from typing import Any, Callable, Deque, List
 
 from .._display.meter import uploading
-from .._transport.transfer import in_chunks
-from .blocks import Soon
+from .._transport.transfer import in_chunks, meanwhile
 from .format import Block
 
 BYTES = "application/octet-stream"
@@ -24,7 +23,7 @@ class Sender:
         self.nodes = nodes
         self.parts: List[Any] = [bytearray()]  # of the next request
         self.size = self.count = 0  # of that
-        self.requests: Deque[Soon[None]] = collections.deque()
+        self.requests: Deque[Callable[[], None]] = collections.deque()
 
     def add(self, slot: bytes, block: Block, data: bytes) -> None:
         self.parts[-1] += RECORD.pack(slot, *block)
@@ -35,8 +34,8 @@ class Sender:
         self.size, self.count = self.size + RECORD.size + len(data), self.count + 1
         if self.size >= MAX_BYTES or self.count >= MAX_BLOCKS:
             if len(self.requests) >= REQUESTS:
-                self.requests.popleft().get()
-            self.requests.append(Soon(self.post, self.parts, self.size))
+                self.requests.popleft()()
+            self.requests.append(meanwhile(self.post, self.parts, self.size))
             self.parts, self.size, self.count = [bytearray()], 0, 0
 
     def finish(self) -> None:
@@ -45,7 +44,7 @@ class Sender:
             self.post(self.parts, self.size)
             self.parts, self.size, self.count = [bytearray()], 0, 0
         while self.requests:
-            self.requests.popleft().get()
+            self.requests.popleft()()
 
     def post(self, parts: List[Any], size: int) -> None:
         headers = {"Content-Type": BYTES, "Content-Length": str(size)}

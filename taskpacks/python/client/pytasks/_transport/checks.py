@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import threading
 import zlib
-from concurrent.futures import Future
-from typing import Any, Callable, Iterable, Iterator, Optional
+from typing import Any, Iterable, Iterator, Optional
 
 from .._values.files import EPHEMERAL
 
@@ -21,17 +19,6 @@ def sha256_of(parts: Iterable[Any]) -> str:
     for part in parts:
         sha256.update(part)
     return sha256.hexdigest()
-
-
-def hash_meanwhile(parts: Iterable[Any]) -> Callable[[], str]:
-    """Begins sha256_of in another thread. Returns a function that waits for the result."""
-    future: Future[str] = Future()
-    thread = threading.Thread(target=lambda: future.set_result(sha256_of(parts)), name="pytasks hash", daemon=True)
-    try:
-        thread.start()
-    except RuntimeError:  # the program ends, or has too many threads
-        thread.run()
-    return future.result
 
 
 class Check:

@@ -7,19 +7,22 @@ import http.client
 import json
 import os
 import re
+import threading
 import time
 import weakref
-from typing import Any, Iterable, Iterator, List
+from concurrent.futures import Future
+from typing import Any, Callable, Iterable, Iterator, List, TypeVar
 from urllib.parse import quote
 
 from .._display.screens import upload_of
 from .._values.failures import ClusterError
 from .._values.files import EPHEMERAL_TYPE, File
 from .backoff import Backoff
-from .checks import Summed, crc_in, hash_meanwhile, matches, sha256_of
+from .checks import Summed, crc_in, matches, sha256_of
 from .connection import is_temporary
 from .credentials import cache_folder
 
+T = TypeVar("T")
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
 USE_AGAIN = 1800  # the cluster keeps an upload this long unless it needs the room, in seconds; see send_again
@@ -67,6 +70,23 @@ class Rest:
             if skip < len(part):
                 yield part[skip:]
             skip = max(0, skip - len(part))
+
+
+def meanwhile(function: Callable[..., T], *args: Any) -> Callable[[], T]:
+    """Begins a call in another thread. Returns a function that waits for the result."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function(*args))
+        except BaseException as err:
+            future.set_exception(err)
+
+    try:
+        threading.Thread(target=run, name="pytasks transfer", daemon=True).start()
+    except RuntimeError:  # the program ends, or has too many threads; a ThreadPoolExecutor would fail
+        run()
+    return future.result
 
 
 def in_chunks(parts: Iterable[memoryview]) -> List[memoryview]:
@@ -143,7 +163,7 @@ def upload_ephemeral(nodes: Any, file: Any) -> None:
     """The node names such a value, so the program can hash it while it travels. A note on this machine has the SHA-256
     and the name of a recent upload, so that neither this program nor a later one sends it again."""
     body = Summed(in_chunks(file._parts))
-    digest = hash_meanwhile(file._parts)
+    digest = meanwhile(sha256_of, file._parts)
     samples = sha256_of(chunk[:SAMPLE] for chunk in body.parts)
     note = os.path.join(cache_folder("uploads"), samples[:3])  # there are at most 4,096, so nobody has to delete them
     noted, _, name = read_note(note).partition(" ")
