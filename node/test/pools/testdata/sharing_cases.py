@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 import unittest
+import unittest.mock
 import warnings
 from concurrent.futures.process import BrokenProcessPool
 
@@ -160,6 +161,11 @@ def count_in_inner_pool(_):
         pool.map(count, range(2))
 
 
+def lose_inner_call(_):
+    with unittest.mock.patch("pytasks._executor.losses.repeats", side_effect=[True, False]), pytasks.Pool(1) as pool:
+        pool.apply(count, [0])
+
+
 class SharingTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -235,6 +241,11 @@ class SharingTest(unittest.TestCase):
         with pytasks.Executor(max_attempts=2) as pool, contextlib.redirect_stderr(io.StringIO()):
             with self.assertRaisesRegex(RuntimeError, r"changed a shared object \(Synchronized"):
                 pool.submit(count_and_crash, 0).result()
+        self.assertEqual(hits.value, 1)
+
+    def test_change_in_an_inner_pool_never_counts_twice(self):
+        with pytasks.Executor() as pool, self.assertRaisesRegex(RuntimeError, "may have changed a shared object"):
+            pool.submit(lose_inner_call, 0).result()
         self.assertEqual(hits.value, 1)
 
     def test_named_run_repeats_the_changes(self):

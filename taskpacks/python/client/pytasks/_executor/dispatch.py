@@ -377,6 +377,8 @@ class Dispatcher(Adapter):
         runs_again = not kinds.isdisjoint([events.Lost, events.Split])
         if self.server is not None and (error := self.server.end(task.id, sent._attempt, has_returned, runs_again)):
             following = [events.Failed(task, error)]
+        elif runs_again and task.id and self.store.has_stand_ins:  # their program would take it for a new call
+            following = [events.Failed(task, RuntimeError("this call was lost, and may have changed a shared object"))]
         errors = [event.error for event in following if isinstance(event, events.Failed)]
         for event in (event for event in following if isinstance(event, events.Answered)):
             errors += [one for one in event.errors.values() if isinstance(one, (Incompatible, BrokenProcessPool))]

@@ -104,6 +104,7 @@ class Store:
         self.check, self.like_joblib = inspect, like_joblib
         self.shared: Dict[int, Any] = {}  # the objects that calls can reach in this program, by id
         self.can_share = False  # set before the first call
+        self.has_stand_ins = False  # calls get objects of the program whose call has made this pool
         self.nodes: Any = None  # set before the first call
         self.format = stored.OLD  # the same
         self.lock = threading.Lock()
@@ -147,6 +148,7 @@ class Store:
         """Is the Inspect for everything that goes to a worker."""
         reduced = objects.reduce(obj)
         if type(obj).__module__ == objects.REMOTE:
+            self.has_stand_ins = True
             obj._pass_on()
         if reduced is None:
             return self.check and self.check(obj)
