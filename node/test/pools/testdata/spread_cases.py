@@ -5,10 +5,12 @@ import concurrent.futures
 import contextlib
 import functools
 import io
+import itertools
 import multiprocessing
 import multiprocessing.pool
 import os
 import pickle
+import re
 import subprocess
 import sys
 import tempfile
@@ -17,9 +19,11 @@ import unittest
 import unittest.mock
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import shared_memory
+from random import randint
 
 OTHER_SIZE = os.cpu_count() + 1
 factor = offset = 1
+weights = {"inner": [1]}
 
 
 def is_remote(*_):
@@ -58,6 +62,10 @@ def shifted():
     return offset
 
 
+def weighted(*_):
+    return sum(weights["inner"]) + randint(0, 0)
+
+
 def call_pickle(data):
     return pickle.loads(data)(2)
 
@@ -79,6 +87,11 @@ def serve(jobs):
     while True:
         jobs.get()
         jobs.task_done()
+
+
+def after_a_call(pool):
+    list(pool.map(abs, [1]))
+    return pool
 
 
 class Counting(ProcessPoolExecutor):
@@ -155,6 +168,42 @@ class SpreadTest(unittest.TestCase):
                 with multiprocessing.get_context(method).Pool() as pool:
                     offset += 1
                     self.assertEqual(pool.apply(shifted), offset)
+
+    @contextlib.contextmanager
+    def names_weights(self, is_named):
+        sys.modules["pytasks._base.notices"]._told.clear()
+        with contextlib.redirect_stderr(io.StringIO()) as said:
+            yield
+        self.assertEqual(re.findall("your current (.*?),", said.getvalue()), ["weights"] * is_named)
+
+    def test_change_inside_a_variable_is_named(self):
+        fork, array = multiprocessing.get_context("fork"), multiprocessing.Array("i", 1)
+        pools = {
+            "first call": fork.Pool,
+            "later function": lambda: after_a_call(fork.Pool()),
+            "executor": lambda: after_a_call(ProcessPoolExecutor(mp_context=fork)),
+            "local": lambda: fork.Pool(1, keep, [array]),
+        }
+        for (name, make), changes in itertools.product(pools.items(), [False, True]):
+            with self.subTest(name, changes=changes), self.names_weights(changes), make() as pool:
+                weights["inner"] += [1] * changes
+                array[0] += 1
+                list(getattr(pool, "imap", pool.map)(weighted, [1]))
+
+    def test_changed_initargs_are_named(self):
+        with self.says("current initargs"), multiprocessing.Pool(None, keep, [items := []]) as pool:
+            items.append(1)
+            pool.apply(int)
+
+    def test_no_process_outlives_its_pool(self):
+        program = """import multiprocessing as m, os
+with m.get_context("fork").Pool() as pool: pool.apply(int)
+os.wait()"""
+        self.assertIn(b"ChildProcessError", subprocess.run([sys.executable, "-c", program], capture_output=True).stderr)
+
+    def test_inner_function_of_a_library_with_its_initializer(self):
+        with self.says("inner function of a library"), multiprocessing.Pool(1, functools.lru_cache) as pool:
+            pool.apply_async(functools.lru_cache(1), [abs]).wait()
 
     def test_array(self):
         array = multiprocessing.Array("i", 2)

@@ -4,6 +4,7 @@
     settings.py            what the command line has chosen, and what it is told
     obstacles.py           finds out whether a pool must stay on this machine
     pools.py               the pools of multiprocessing, multiprocess and concurrent.futures
+    snapshot.py            keeps the variables as a forked worker would have them
     loops.py               those of joblib
 
 The classes stay, and only their methods change. So subclasses work, and a pool can still become local."""

@@ -18,6 +18,7 @@ from .._program.pickling import is_shared
 from .._program.reach import read_code
 from .._program.values import parts_of
 from .._sharing.objects import LIBRARIES, Unshareable, is_shareable
+from .._source.sources import is_tracked
 from .._values.failures import ClusterError
 from .._values.tensors import is_dense
 from .settings import chosen
@@ -71,6 +72,9 @@ def obstacle_to(session: Session, values: Sequence[Any]) -> str:
         return "its initializer may take an item from a queue, which has none for further workers on the cluster"
     if "open" in names and any(WRITE_MODE.fullmatch(str(one)) for one in code.co_consts):
         return "its initializer opens a file for writing, and the cluster sends files after calls, not when workers end"
+    nameless = {fn.__module__ for fn in session.tracker.objects.values() if "<" in fn.__qualname__}
+    if code and initializer[0].__module__ in nameless and not is_tracked(initializer[0].__globals__):
+        return "a lambda or inner function of a library would not see the variables that its initializer sets"
     used = {name for fn in program.reach.functions for name in read_code(fn.__code__)[2]}
     if not used.isdisjoint(["atexit", "Finalize"]):
         return "its workers do something at their exit, and those on the cluster end after the pool"

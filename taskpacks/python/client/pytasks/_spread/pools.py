@@ -19,9 +19,12 @@ from .._base.notices import tell
 from .._base.signature import signature
 from .._executor.executor import Executor
 from .._executor.pool import Pool
+from .._program.reach import Reach
 from .._sharing.objects import is_shareable
+from .._source.sources import is_tracked
 from . import settings
 from .obstacles import has_queue, note_pickles, obstacle_to, refuse_shared_memory
+from .snapshot import Snapshot, digest
 
 MODULES = ("multiprocessing.pool", "multiprocess.pool", "concurrent.futures.process")
 SAMPLE = 20  # how many of the first calls are looked at
@@ -50,8 +53,9 @@ class Twin:
         self.has_initializer = self.session.tracker.unsent is not None
         self.session.store.check = refuse_shared_memory
         self.forks = context.get_start_method() == "fork"
-        main = vars(sys.modules["__main__"]) if isinstance(remote, Pool) else {}  # an executor forks at its first call
-        self.at_start = {("__main__", name): id(value) for name, value in list(main.items())}
+        self.snapshot = Snapshot() if self.forks and isinstance(remote, Pool) else None  # an executor forks later
+        self.initargs = digest(self.session.tracker.unsent) if isinstance(remote, Pool) else b""
+        self.reach = Reach(is_tracked)  # of the functions that have run locally
         self.digests: dict[tuple[str, str], bytes] = {}  # of the variables, at the first call that has had each
         settings.note(0, "pool")
 
@@ -64,11 +68,20 @@ class Twin:
                 continue
             is_newer = reading.digest != self.digests.setdefault(key, reading.digest)
             if is_first and self.forks:
-                is_newer = self.at_start.get(key, id(reading.original)) != id(reading.original)
+                is_newer = (then := self.snapshot) is not None and not reading.is_fixed and then.differs(variable)
             elif is_first:
                 is_newer = tracker.program.origins.is_changed(variable, tracker.program.reach.lines())
             if is_newer and variable.name not in getattr(tracker.initializer_code, "co_names", ()):
                 tell(NEWER % (variable.name, "the start of the pool" if self.forks else "its own import"))
+
+    def check_late_fork(self, functions: list[Any]) -> None:
+        """Does the same for a Pool that stays local, because it has forked only at its first call."""
+        with self.lock:
+            known, functions = len(self.reach.variables), [*functions, *(self.session.tracker.unsent or ())[:1]]
+            self.reach.add([getattr(fn, "func", getattr(fn, "__func__", fn)) for fn in functions])
+            for variable in itertools.islice(self.reach.variables.values(), known, None):
+                if self.snapshot and self.snapshot.differs(variable):
+                    tell(NEWER % (variable.name, "the start of the pool"))
 
     def serve_locally(self) -> None:
         why = "it has got no call in %g s, so its initializer may be meant to serve a queue" % SERVES_AFTER
@@ -80,8 +93,11 @@ class Twin:
         with self.lock:
             pool = self.pool()
             if not self.is_decided and pool is not None:
+                if self.initargs and self.initargs != digest(self.session.tracker.unsent):
+                    tell(NEWER % ("initargs", "the start of the pool"))
                 why, self.is_decided = find_obstacle(), True
                 if not why:
+                    self.snapshot = self.snapshot or (Snapshot() if self.forks else None)
                     settings.begin(self.session, self.size)
                     return True
                 run_locally(why)
@@ -96,9 +112,9 @@ def run_locally(why: str) -> None:
     settings.note(0, "local")
 
 
-def arguments_of(cls: type, pool: Any, args: Any, kwargs: Any) -> dict[str, Any]:
+def arguments_of(pool: Any, args: Any, kwargs: Any) -> dict[str, Any]:
     """Returns the arguments of a constructor by name, without those that are None."""
-    given = signature(getattr(cls, "__init__")).bind(pool, *args, **kwargs).arguments
+    given = signature(getattr(base_of(pool), "__init__")).bind(pool, *args, **kwargs).arguments
     return {name: value for name, value in given.items() if value is not None and name != "self"}
 
 
@@ -111,12 +127,11 @@ def start_pool(original: Callable[..., None], pool: Any, args: Any, kwargs: Any)
     """Takes the place of Pool.__init__."""
     if stays_local.get():
         return original(pool, *args, **kwargs)
-    cls = base_of(pool)
-    adapt(cls, POOL_CALLS, POOL_OTHERS)
-    given = arguments_of(cls, pool, args, kwargs)
+    adapt(base_of(pool), POOL_CALLS, POOL_OTHERS)
+    given = arguments_of(pool, args, kwargs)
     size = settings.size_for(given.pop("processes", None))
     remote = Pool(size, **given, **settings.chosen.options)
-    library = sys.modules[cls.__module__]
+    library = sys.modules[base_of(pool).__module__]
     remote._timeout_error, pool._ctx = library.TimeoutError, given.get("context") or library.get_context()
     twin = vars(pool)["_pytasks"] = Twin(pool, remote, lambda pool: original(pool, *args, **kwargs), size, pool._ctx)
     if twin.has_initializer and has_queue(twin.session.tracker.unsent):
@@ -127,9 +142,8 @@ def start_pool(original: Callable[..., None], pool: Any, args: Any, kwargs: Any)
 
 def start_executor(original: Callable[..., None], pool: Any, args: Any, kwargs: Any) -> None:
     """Takes the place of ProcessPoolExecutor.__init__."""
-    cls = base_of(pool)
-    adapt(cls, EXECUTOR_CALLS, EXECUTOR_OTHERS)
-    given = arguments_of(cls, pool, args, kwargs)
+    adapt(base_of(pool), EXECUTOR_CALLS, EXECUTOR_OTHERS)
+    given = arguments_of(pool, args, kwargs)
     size = settings.size_for(given.pop("max_workers", None))
     remote = Executor(size, **given, **settings.chosen.options)
     context = given.get("mp_context") or multiprocessing.get_context()  # as in the library, this fixes the start method
@@ -155,18 +169,24 @@ def twin_of(pool: Any) -> Twin | None:
 
 
 def send(name: str, original: Any, pool: Any, /, *args: Any, **kwargs: Any) -> Any:
-    twin = twin_of(pool)
+    twin = vars(pool).get("_pytasks")
     # The map of a subclass must go through its own submit.
     if twin is None or name == "map" and has_own_submit(pool):
         return original(pool, *args, **kwargs)
     if isinstance(twin.remote, Pool) and name.startswith(("map", "starmap")):  # these read all items at once anyway
         args = (args[0], list(args[1]), *args[2:]) if len(args) > 1 and not hasattr(args[1], "__len__") else args
     session, values = twin.session, first_values(name, args, kwargs)
-    note_pickles(session, [*values, session.tracker.unsent])
+    if twin.remote is not None:
+        note_pickles(session, [*values, session.tracker.unsent])
     if not twin.decide(lambda: obstacle_to(session, values)):
+        twin.check_late_fork(values[:1])
         return original(pool, *args, **kwargs)
+    if name.startswith("imap"):  # it reads the variables only later, in a thread
+        with contextlib.suppress(Exception):  # that gets the same error
+            session.code_for(session.dump_call(values[:1])[0].named)
     result = getattr(twin.remote, name)(*args, **kwargs)
-    twin.check_variables()
+    with twin.lock:
+        twin.check_variables()
     return result
 
 
@@ -191,6 +211,8 @@ def first_values(name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> list
 
 def forward(name: str, original: Any, pool: Any, /, *args: Any, **kwargs: Any) -> Any:
     twin = twin_of(pool)
+    if name in ("close", "terminate", "shutdown") and "_pytasks" in vars(pool):
+        pool._pytasks.snapshot = None
     if twin is not None and name == "close" and twin.has_initializer:
         twin.decide(lambda: "it has an initializer and no calls, and the cluster starts workers only for calls")
     if twin is None or twin.remote is None:
