@@ -186,6 +186,9 @@ func (s *site) wantNodes(want string) {
 func (s *site) remembered(laptop *sshd.Account) *remembered.Cluster {
 	s.t.Helper()
 	store := remembered.Store(filepath.Join(laptop.Home, ".config/pytasks"))
+	if store.CurrentName() == remembered.None {
+		return nil
+	}
 	c, err := store.Load(store.CurrentName())
 	if err != nil {
 		s.t.Fatal(err)
