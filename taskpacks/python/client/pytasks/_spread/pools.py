@@ -72,7 +72,7 @@ class Twin:
             elif is_first:
                 is_newer = tracker.program.origins.is_changed(variable, tracker.program.reach.lines())
             if is_newer and variable.name not in getattr(tracker.initializer_code, "co_names", ()):
-                tell(NEWER % (variable.name, "the start of the pool" if self.forks else "its own import"))
+                tell(NEWER % (variable.path[0], "the start of the pool" if self.forks else "its own import"))
 
     def check_late_fork(self, functions: list[Any]) -> None:
         """Does the same for a Pool that stays local, because it has forked only at its first call."""
@@ -81,7 +81,7 @@ class Twin:
             self.reach.add([getattr(fn, "func", getattr(fn, "__func__", fn)) for fn in functions])
             for variable in itertools.islice(self.reach.variables.values(), known, None):
                 if self.snapshot and self.snapshot.differs(variable):
-                    tell(NEWER % (variable.name, "the start of the pool"))
+                    tell(NEWER % (variable.path[0], "the start of the pool"))
 
     def serve_locally(self) -> None:
         why = "it has got no call in %g s, so its initializer may be meant to serve a queue" % SERVES_AFTER
