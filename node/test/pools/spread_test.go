@@ -76,7 +76,8 @@ func TestSpreadIsThin(t *testing.T) {
 import multiprocessing.pool, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
 print(input(), sys.argv[1:], "pytasks" in sys.modules)
-time.sleep(600)`, "--workers", "a b")
+for _ in range(1200):  # Python misses a signal that comes just before a sleep, until that ends
+    time.sleep(0.05)`, "--workers", "a b")
 	var stderr strings.Builder
 	cmd.Stdin, cmd.Stderr = strings.NewReader("typed\n"), &stderr
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+own, "XDG_CACHE_HOME="+t.TempDir())
