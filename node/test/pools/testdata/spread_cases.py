@@ -180,6 +180,7 @@ class SpreadTest(unittest.TestCase):
         fork, array = multiprocessing.get_context("fork"), multiprocessing.Array("i", 1)
         pools = {
             "first call": fork.Pool,
+            "read by the initializer": lambda: fork.Pool(None, weighted),
             "later function": lambda: after_a_call(fork.Pool()),
             "executor": lambda: after_a_call(ProcessPoolExecutor(mp_context=fork)),
             "local": lambda: fork.Pool(1, keep, [array]),

@@ -19,7 +19,7 @@ from .._base.notices import tell
 from .._base.signature import signature
 from .._executor.executor import Executor
 from .._executor.pool import Pool
-from .._program.reach import Reach
+from .._program.reach import Reach, read_code
 from .._sharing.objects import is_shareable
 from .._source.sources import is_tracked
 from . import settings
@@ -50,7 +50,6 @@ class Twin:
         self.lock = threading.RLock()
         self.is_decided = False  # it has sent a call, has ended, or has become local
         self.session = remote._session
-        self.has_initializer = self.session.tracker.unsent is not None
         self.session.store.check = refuse_shared_memory
         self.forks = context.get_start_method() == "fork"
         self.snapshot = Snapshot() if self.forks and isinstance(remote, Pool) else None  # an executor forks later
@@ -61,17 +60,18 @@ class Twin:
 
     def check_variables(self) -> None:
         """Names the global variables of which calls get a newer value than local workers would have."""
-        tracker = self.session.tracker
+        tracker, code = self.session.tracker, self.session.tracker.initializer_code
+        replaced = set(code.co_names) - {chain[0] for chain in read_code(code)[0]} if code else ()  # in each worker
         for key, variable in list(tracker.program.sent.items()) if tracker.code else ():
             reading, is_first = tracker.variables.get(key), key not in self.digests
             if reading is None or is_shareable(reading.original):
                 continue
             is_newer = reading.digest != self.digests.setdefault(key, reading.digest)
             if is_first and self.forks:
-                is_newer = (then := self.snapshot) is not None and not reading.is_fixed and then.differs(variable)
+                is_newer = not reading.is_fixed and ((then := self.snapshot) is None or then.differs(variable))
             elif is_first:
                 is_newer = tracker.program.origins.is_changed(variable, tracker.program.reach.lines())
-            if is_newer and variable.name not in getattr(tracker.initializer_code, "co_names", ()):
+            if is_newer and variable.name not in replaced:
                 tell(NEWER % (variable.path[0], "the start of the pool" if self.forks else "its own import"))
 
     def check_late_fork(self, functions: list[Any]) -> None:
@@ -134,7 +134,7 @@ def start_pool(original: Callable[..., None], pool: Any, args: Any, kwargs: Any)
     library = sys.modules[base_of(pool).__module__]
     remote._timeout_error, pool._ctx = library.TimeoutError, given.get("context") or library.get_context()
     twin = vars(pool)["_pytasks"] = Twin(pool, remote, lambda pool: original(pool, *args, **kwargs), size, pool._ctx)
-    if twin.has_initializer and has_queue(twin.session.tracker.unsent):
+    if twin.session.tracker.unsent and has_queue(twin.session.tracker.unsent):
         timer = threading.Timer(SERVES_AFTER, twin.serve_locally)
         timer.daemon = True
         timer.start()
@@ -213,7 +213,7 @@ def forward(name: str, original: Any, pool: Any, /, *args: Any, **kwargs: Any) -
     twin = twin_of(pool)
     if name in ("close", "terminate", "shutdown") and "_pytasks" in vars(pool):
         pool._pytasks.snapshot = None
-    if twin is not None and name == "close" and twin.has_initializer:
+    if twin is not None and name == "close" and twin.session.tracker.unsent:
         twin.decide(lambda: "it has an initializer and no calls, and the cluster starts workers only for calls")
     if twin is None or twin.remote is None:
         return None if name == "__del__" and "_state" not in vars(pool) else original(pool, *args, **kwargs)
