@@ -42,7 +42,7 @@ func TestSpread(t *testing.T) {
 		return string(out)
 	}
 	flags := []string{"--env", "SLOTS=3", "--env", "OUTSIDE=" + filepath.Join(harness.Repository(t), "go.mod")}
-	harness.CheckContains(t, output(spread(t, node, flags, "spread_cases.py")), "calls ran on 1 machine; 16 pools stayed on this machine\n")
+	harness.CheckContains(t, output(spread(t, node, flags, "spread_cases.py")), "calls ran on 1 machine; 18 pools stayed on this machine\n")
 
 	const sweep = `import multiprocessing, os
 with multiprocessing.Pool(1) as pool:

@@ -8,6 +8,7 @@ import io
 import itertools
 import multiprocessing
 import multiprocessing.pool
+import operator
 import os
 import pickle
 import re
@@ -87,6 +88,11 @@ def serve(jobs):
     while True:
         jobs.get()
         jobs.task_done()
+
+
+class Scale:
+    def read(self):
+        return weighted()
 
 
 def after_a_call(pool):
@@ -190,6 +196,13 @@ class SpreadTest(unittest.TestCase):
                 weights["inner"] += [1] * changes
                 array[0] += 1
                 list(getattr(pool, "imap", pool.map)(weighted, [1]))
+
+    def test_variable_of_an_argument_is_named_in_a_local_pool(self):
+        array, fork = multiprocessing.Array("i", 1), multiprocessing.get_context("fork")
+        for args in (operator.methodcaller("read"), [Scale()]), (functools.partial(Scale().read),):
+            with self.names_weights(True), fork.Pool(1, keep, [array]) as pool:
+                weights["inner"].append(1)
+                pool.apply(*args)
 
     def test_changed_initargs_are_named(self):
         with self.says("current initargs"), multiprocessing.Pool(None, keep, [items := []]) as pool:

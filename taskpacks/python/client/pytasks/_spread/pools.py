@@ -54,7 +54,7 @@ class Twin:
         self.forks = context.get_start_method() == "fork"
         self.snapshot = Snapshot() if self.forks and isinstance(remote, Pool) else None  # an executor forks later
         self.initargs = digest(self.session.tracker.unsent) if isinstance(remote, Pool) else b""
-        self.reach = Reach(is_tracked)  # of the functions that have run locally
+        self.checked: set[object] = set()  # the variables that local calls have read
         self.digests: dict[tuple[str, str], bytes] = {}  # of the variables, at the first call that has had each
         settings.note(0, "pool")
 
@@ -74,14 +74,14 @@ class Twin:
             if is_newer and variable.name not in replaced:
                 tell(NEWER % (variable.path[0], "the start of the pool" if self.forks else "its own import"))
 
-    def check_late_fork(self, functions: list[Any]) -> None:
+    def check_late_fork(self, values: list[Any]) -> None:
         """Does the same for a Pool that stays local, because it has forked only at its first call."""
         with self.lock:
-            known, functions = len(self.reach.variables), [*functions, *(self.session.tracker.unsent or ())[:1]]
-            self.reach.add([getattr(fn, "func", getattr(fn, "__func__", fn)) for fn in functions])
-            for variable in itertools.islice(self.reach.variables.values(), known, None):
-                if self.snapshot and self.snapshot.differs(variable):
+            (reach := Reach(is_tracked)).add([*values, *(self.session.tracker.unsent or ())] if self.snapshot else [])
+            for key, variable in reach.variables.items():
+                if key not in self.checked and (then := self.snapshot) and then.differs(variable):
                     tell(NEWER % (variable.path[0], "the start of the pool"))
+            self.checked.update(reach.variables)
 
     def serve_locally(self) -> None:
         why = "it has got no call in %g s, so its initializer may be meant to serve a queue" % SERVES_AFTER
@@ -179,7 +179,7 @@ def send(name: str, original: Any, pool: Any, /, *args: Any, **kwargs: Any) -> A
     if twin.remote is not None:
         note_pickles(session, [*values, session.tracker.unsent])
     if not twin.decide(lambda: obstacle_to(session, values)):
-        twin.check_late_fork(values[:1])
+        twin.check_late_fork(values)
         return original(pool, *args, **kwargs)
     if name.startswith("imap"):  # it reads the variables only later, in a thread
         with contextlib.suppress(Exception):  # that gets the same error
