@@ -103,7 +103,8 @@ func TestCommandsHaveNoNode(t *testing.T) {
 		cluster/secret docs httpapi/wire node/backup/format node/client node/cli/bench node/cli/clientonly
 		node/cli/internal/cmdline node/cli/internal/commands node/cli/internal/execrun node/cli/internal/localenv
 		node/cli/internal/localfolder node/cli/internal/runview node/cli/internal/term node/cli/internal/userpython
-		node/cli/internal/foreground node/cli/internal/spread
+		node/cli/internal/console node/cli/internal/foreground node/cli/internal/livecopy node/cli/internal/programs
+		node/cli/internal/spread
 		node/internal/interrupt node/internal/invitetext node/internal/local node/internal/localfile
 		node/internal/options node/internal/remembered node/internal/tunnel node/internal/up node/internal/up/plan
 		node/internal/up/protocol node/internal/yamlfile

@@ -14,7 +14,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/cluster/secret"
-	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/datadir"
 )
@@ -37,7 +37,7 @@ the cluster, run that instead: it takes these steps for you.
   5. Start all other nodes with empty data directories and --join.`,
 		Example: `  pytasks cluster recover --data-dir /var/lib/pytasks
   pytasks cluster recover --data-dir /var/lib/pytasks --yes`,
-		Args: commands.Exactly(),
+		Args: console.Exactly(),
 	}
 	dataDirFlag(cmd, &dir, "data directory of the node")
 	cmd.Flags().BoolVar(&yes, "yes", false, "recover without asking for confirmation")
@@ -152,7 +152,7 @@ func (c *cli) secretShowCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
 		Use:  "show",
-		Args: commands.Exactly(),
+		Args: console.Exactly(),
 	}
 	dataDirFlag(cmd, &dir, "data directory of the node")
 	cmd.RunE = func(*cobra.Command, []string) error {

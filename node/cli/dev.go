@@ -22,6 +22,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/foreground"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
@@ -149,7 +150,7 @@ func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
 	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED", "PENDING", "STARTED", "RETRY"}})
 	if err == nil && counts.Total > 0 {
 		c.Warn(fmt.Sprintf("the development node stops with %s unfinished; to let tasks finish, wait for their results",
-			commands.Plural(counts.Total, "task")))
+			console.Plural(counts.Total, "task")))
 	}
 }
 
@@ -331,10 +332,10 @@ func freeAddr(addr string) string {
 // ended. It returns only if the program could not be started. args are the file and its arguments.
 func (c *cli) devProgram(ctx context.Context, args []string) error {
 	if _, err := os.Stat(args[0]); err != nil {
-		return commands.Usagef("pytasks dev takes a Python file to run: %w", err)
+		return console.Usagef("pytasks dev takes a Python file to run: %w", err)
 	}
 	if filepath.Ext(args[0]) == ".ipynb" {
-		return commands.Usagef("%s is a notebook: open it, and call pytasks.local() in its first cell", args[0])
+		return console.Usagef("%s is a notebook: open it, and call pytasks.local() in its first cell", args[0])
 	}
 	// The node gets the same options as this process. They come before the file.
 	options := slices.DeleteFunc(slices.Clone(os.Args[:len(os.Args)-len(args)]), func(s string) bool { return s == "--" })
@@ -478,7 +479,7 @@ func preparePython(ctx context.Context, cfg *config.Config, dir string) (python,
 	passOn("_PYTASKS_PYTHONUSERBASE", setup.UserBase)
 	if !setup.HasClient {
 		client = filepath.Join(dir, "client")
-		err = commands.WriteClient(client)
+		err = userpython.WriteClient(client)
 	}
 	return setup.Executable, client, err
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
@@ -28,7 +28,7 @@ Run it as the node's user, with the node's options: it takes all flags, variable
 of pytasks start. The exit status is 0 if the node can work, also if there are warnings.`,
 		Example: `  pytasks doctor
   pytasks doctor --config pytasks.yaml --lookup db.example.com`,
-		Args: commands.Exactly(),
+		Args: console.Exactly(),
 	}
 	config.Bind(cmd.Flags(), &cfg)
 	cmd.Flags().VisitAll(func(f *pflag.Flag) { f.Hidden = true }) // the help of start has them
@@ -61,7 +61,7 @@ of pytasks start. The exit status is 0 if the node can work, also if there are w
 			return err
 		}
 		if problems > 0 {
-			return fmt.Errorf("found %s", commands.Plural(problems, "problem"))
+			return fmt.Errorf("found %s", console.Plural(problems, "problem"))
 		}
 		return nil
 	}

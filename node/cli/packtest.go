@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
@@ -39,7 +40,7 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
   pytasks pack test ./hello hello.main.greet name=World`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return commands.Usagef("%s needs the folder of a pack", cmd.CommandPath())
+				return console.Usagef("%s needs the folder of a pack", cmd.CommandPath())
 			}
 			return nil
 		},
@@ -91,7 +92,7 @@ func packFolder(path string) (string, error) {
 	info, err := os.Stat(dir)
 	switch {
 	case err != nil:
-		return "", commands.Usagef("there is no folder %s", path)
+		return "", console.Usagef("there is no folder %s", path)
 	case info.IsDir():
 		return dir, nil
 	}
@@ -101,7 +102,7 @@ func packFolder(path string) (string, error) {
 			return dir, nil
 		}
 	}
-	return "", commands.Usagef("%s is not in a pack: pass a folder that has a main.py", path)
+	return "", console.Usagef("%s is not in a pack: pass a folder that has a main.py", path)
 }
 
 // packSource is a pack to test.
@@ -172,7 +173,7 @@ func withTraceback(err error) error {
 func (c *cli) runPackTests(ctx context.Context, p *packdir.Opened, dir string) error {
 	funcs := p.Pack.Funcs
 	m := p.Manifest
-	text := fmt.Sprintf("%s %s (%s) has %s:\n", m.Name, m.Version, m.Kind, commands.Plural(len(funcs), "task"))
+	text := fmt.Sprintf("%s %s (%s) has %s:\n", m.Name, m.Version, m.Kind, console.Plural(len(funcs), "task"))
 	for i := range funcs {
 		text += "  " + funcs[i].Name + signature(&funcs[i].Spec) + "\n"
 	}
@@ -255,7 +256,7 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 			return err
 		}
 		if err := f.Check(args); err != nil {
-			return &commands.UsageError{Err: err}
+			return &console.UsageError{Err: err}
 		}
 		env, missing := c.secretsOf(&f.Spec)
 		if missing != nil && p.Manifest.Application == nil { // an application may have it from --env-file
@@ -270,7 +271,7 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 		return c.PrintJSON(result)
 	}
 	slices.Sort(names)
-	return commands.Usagef("the pack has no task %q%s", taskType, typo.Hint(taskType, names))
+	return console.Usagef("the pack has no task %q%s", taskType, typo.Hint(taskType, names))
 }
 
 // stageApplication changes the source of an application to a copy in scratch with the files that nodes would get.
@@ -278,7 +279,7 @@ func (c *cli) stageApplication(source *packSource, scratch string, o *packdir.Ap
 	var body bytes.Buffer
 	packed, err := packdir.PackApplication(&body, source.dir, *o)
 	if packed == nil && err == nil && envFile != "" {
-		return commands.Usagef("--env-file is for applications; other packs take their secrets from your environment variables")
+		return console.Usagef("--env-file is for applications; other packs take their secrets from your environment variables")
 	}
 	if packed == nil {
 		return err

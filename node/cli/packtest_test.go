@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/taskpacks"
 )
 
@@ -56,7 +57,7 @@ func TestPackTestSecrets(t *testing.T) {
 	}
 	wantIn(t, execute(t, ExitFailed, "pack", "test", dir, "p.main.ask"), "needs the environment variable ASK_KEY: set it in your shell")
 	var out strings.Builder
-	c := withNode(&commands.CLI{Out: &out, Err: &out, Getenv: func(name string) string { return map[string]string{"ASK_KEY": "sk-123"}[name] }}, Program{})
+	c := withNode(&commands.CLI{Console: console.Console{Out: &out, Err: &out, Getenv: func(name string) string { return map[string]string{"ASK_KEY": "sk-123"}[name] }}}, Program{})
 	if code := c.Execute(t.Context(), []string{"pack", "test", dir, "p.main.ask"}); code != ExitOK {
 		t.Errorf("exit code %d", code)
 	}

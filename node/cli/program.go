@@ -9,6 +9,7 @@ import (
 
 	"pytasks/node/cli/bench"
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/config"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/internal/up/agent"
@@ -16,10 +17,10 @@ import (
 
 // The exit codes of the command line.
 const (
-	ExitOK          = commands.ExitOK
-	ExitFailed      = commands.ExitFailed      // the task failed, the node did not start, or the cluster refused the request
-	ExitUsage       = commands.ExitUsage       // the command line is wrong
-	ExitUnreachable = commands.ExitUnreachable // no node could be reached
+	ExitOK          = console.ExitOK
+	ExitFailed      = console.ExitFailed      // the task failed, the node did not start, or the cluster refused the request
+	ExitUsage       = console.ExitUsage       // the command line is wrong
+	ExitUnreachable = console.ExitUnreachable // no node could be reached
 )
 
 // Node is a node that runs in this process.
@@ -85,12 +86,12 @@ func (p Program) openWithoutRemembered(ctx context.Context, cfg config.Config) (
 // hostCommand has what up runs on the machines.
 func (c *cli) hostCommand() *cobra.Command {
 	return commands.Group("host", "", &cobra.Command{
-		Use: "agent DIR", Short: "Answer the requests of up on standard input", Args: commands.Exactly("DIR"), Hidden: true,
+		Use: "agent DIR", Short: "Answer the requests of up on standard input", Args: console.Exactly("DIR"), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return agent.Serve(cmd.Context(), args[0], c.Version, c.In, c.Out)
 		},
 	}, &cobra.Command{
-		Use: "run DIR", Short: "Keep the node in a folder running", Args: commands.Exactly("DIR"), Hidden: true,
+		Use: "run DIR", Short: "Keep the node in a folder running", Args: console.Exactly("DIR"), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error { return agent.Supervise(cmd.Context(), args[0]) },
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 	"pytasks/node/config"
 )
@@ -22,7 +23,7 @@ func runCLI(t *testing.T, env map[string]string, args ...string) (code int, out,
 	t.Helper()
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	var stdout, stderr strings.Builder
-	c := &commands.CLI{In: strings.NewReader(""), Out: &stdout, Err: &stderr, Getenv: func(name string) string { return env[name] }}
+	c := &commands.CLI{Console: console.Console{In: strings.NewReader(""), Out: &stdout, Err: &stderr, Getenv: func(name string) string { return env[name] }}}
 	code = withNode(c, Program{}).Execute(t.Context(), args)
 	return code, stdout.String(), stderr.String()
 }
@@ -92,7 +93,7 @@ func TestDevAddress(t *testing.T) {
 		why  bool
 	}{{nil, true}, {[]string{"--http", taken}, false}} {
 		var out strings.Builder
-		c := withNode(&commands.CLI{Out: &out, Err: io.Discard, Getenv: func(name string) string { return map[string]string{"PYTASKS_HTTP": taken}[name] }}, Program{})
+		c := withNode(&commands.CLI{Console: console.Console{Out: &out, Err: io.Discard, Getenv: func(name string) string { return map[string]string{"PYTASKS_HTTP": taken}[name] }}}, Program{})
 		c.Open = func(_ context.Context, cfg config.Config) (Node, error) {
 			if cfg.Gossip != "127.0.0.1:0" || cfg.Cluster != "127.0.0.1:0" {
 				t.Errorf("dev listens on %s and %s, where other nodes may find and join it", cfg.Gossip, cfg.Cluster)
@@ -120,7 +121,7 @@ func TestDevSandbox(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir()) // dev announces its node there
 	_, url := clienttest.New(t)
 	var got config.Config
-	c := withNode(&commands.CLI{Out: io.Discard, Err: io.Discard, Getenv: func(name string) string { return map[string]string{"PYTASKS_TASK_READ": "/a"}[name] }}, Program{})
+	c := withNode(&commands.CLI{Console: console.Console{Out: io.Discard, Err: io.Discard, Getenv: func(name string) string { return map[string]string{"PYTASKS_TASK_READ": "/a"}[name] }}}, Program{})
 	c.Open = func(_ context.Context, cfg config.Config) (Node, error) {
 		got = cfg
 		return readyNode{url: url}, nil

@@ -12,7 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/backup/format"
-	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
@@ -24,7 +24,7 @@ func (c *cli) snapshotInspectCommand() *cobra.Command {
 		Long: `Verify all checksums of a snapshot and show what it contains. Use - to read from
 standard input.`,
 		Example: `  pytasks snapshot inspect cluster.snapshot`,
-		Args:    commands.Exactly("FILE"),
+		Args:    console.Exactly("FILE"),
 	}
 	c.JSONFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -135,7 +135,7 @@ it was: finished tasks, packs, users, and Idempotency-Keys. The new cluster has 
 own keys, so nodes and tokens of the old cluster do not work with it.`,
 		Example: `  pytasks snapshot restore cluster.snapshot --data-dir /var/lib/pytasks
   pytasks start --data-dir /var/lib/pytasks`,
-		Args: commands.Exactly("FILE"),
+		Args: console.Exactly("FILE"),
 	}
 	dataDirFlag(cmd, &dir, "empty data directory")
 	c.JSONFlag(cmd)
@@ -162,11 +162,11 @@ own keys, so nodes and tokens of the old cluster do not work with it.`,
 		fmt.Fprintf(c.Out, `Restored a snapshot of cluster %s from %s:
   %s, %d of them queued again because they were running
   %s, %s
-`, out.Header.Cluster, out.Time.Format(time.RFC3339), commands.Plural(all, "task"), out.Changes.Requeued,
-			commands.Plural(len(out.State.Packs), "pack"), commands.Plural(len(out.State.Users), "user"))
+`, out.Header.Cluster, out.Time.Format(time.RFC3339), console.Plural(all, "task"), out.Changes.Requeued,
+			console.Plural(len(out.State.Packs), "pack"), console.Plural(len(out.State.Users), "user"))
 		if out.MissingBlobs > 0 {
 			fmt.Fprintf(c.Out, "The snapshot lacks %s that no node had when it was saved.\n",
-				commands.Plural(out.MissingBlobs, "large file"))
+				console.Plural(out.MissingBlobs, "large file"))
 		}
 		_, err = fmt.Fprintf(c.Out, `
 %s is now the first node of the new cluster %s. Next:

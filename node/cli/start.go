@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/config"
 	"pytasks/node/internal/invite"
 )
@@ -58,7 +59,7 @@ file take effect after a restart.`,
       --gossip 127.0.0.1:7956 --cluster 127.0.0.1:7957 \
       --data-dir /var/lib/pytasks-b
   pytasks start --temporary --join 127.0.0.1:7946 --idle-exit 5m`,
-		Args: commands.Exactly(),
+		Args: console.Exactly(),
 	}
 	config.Bind(cmd.Flags(), &cfg)
 	cmd.Flags().StringVar(&file, "config", "", "YAML file with any of these options [$PYTASKS_CONFIG]")

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/internal/commands"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/foreground"
 	"pytasks/node/cli/internal/reproduce"
 	"pytasks/node/cli/internal/term"
@@ -33,7 +34,7 @@ The task gets the packages of your Python, and your environment variables, which
 with your rights and without a sandbox, so the command asks first if the code or the arguments come from another user.`,
 		Example: `  pytasks task debug 01a282cb
   pytasks task debug 01a282cb --python .venv/bin/python`,
-		Args: commands.Exactly("ID"),
+		Args: console.Exactly("ID"),
 	})
 	_ = cmd.Flags().MarkHidden("json") // the output is that of pdb
 	interpreter := cmd.Flags().String("python", "",
@@ -105,13 +106,13 @@ func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Ta
 		text += "\nThe application gets your environment variables, not those on the cluster."
 	}
 	if t.Error != nil {
-		text += "\nOn the cluster: " + commands.Truncate(term.Printable(t.Error.String()))
+		text += "\nOn the cluster: " + console.Truncate(term.Printable(t.Error.String()))
 	}
 	fmt.Fprintln(c.Err, term.PrintableLines(text))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.In, term.Unfiltered(c.Out), term.Unfiltered(c.Err) // the runner has a filter
 	err = foreground.Run(ctx, cmd)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == ExitFailed {
-		return &commands.ExitError{Code: ExitFailed} // Python has said why
+		return &console.ExitError{Code: ExitFailed} // Python has said why
 	} else if ok {
 		return fmt.Errorf("the process of the task has ended: %w", err)
 	}

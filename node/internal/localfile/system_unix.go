@@ -3,6 +3,7 @@
 package localfile
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -32,4 +33,11 @@ func RealPath(path string) (string, error) {
 		path = dir + "/" + path
 	}
 	return filepath.EvalSymlinks(path)
+}
+
+// Umask returns that of this process.
+func Umask() fs.FileMode {
+	mask := syscall.Umask(0o022) // the only way to read it
+	syscall.Umask(mask)
+	return fs.FileMode(mask)
 }

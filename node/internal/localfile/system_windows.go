@@ -1,6 +1,7 @@
 package localfile
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -51,3 +52,6 @@ func pathOf(file *os.File) string {
 	}
 	return Native(Portable(windows.UTF16ToString(path)))
 }
+
+// Umask returns the usual one of Linux, because Windows has none.
+func Umask() fs.FileMode { return 0o022 }

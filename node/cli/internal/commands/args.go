@@ -15,6 +15,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
@@ -33,7 +34,7 @@ func ParseArgs(
 	for _, text := range texts {
 		if text == "-" || strings.HasPrefix(text, "@") {
 			if text == "-" && fromStdin != "" {
-				return nil, Usagef("-: standard input is already read for %s", fromStdin)
+				return nil, console.Usagef("-: standard input is already read for %s", fromStdin)
 			}
 			if text == "-" {
 				fromStdin = "all arguments"
@@ -45,28 +46,28 @@ func ParseArgs(
 		}
 		name, value, ok := strings.Cut(text, "=")
 		if !ok || name == "" {
-			return nil, Usagef("%q is not NAME=VALUE, such as x=1", text)
+			return nil, console.Usagef("%q is not NAME=VALUE, such as x=1", text)
 		}
 		param := schema.param(name)
 		if param == nil {
-			return nil, Usagef("%s has no parameter %q; it has %s", task, name, parameterList(declared))
+			return nil, console.Usagef("%s has no parameter %q; it has %s", task, name, parameterList(declared))
 		}
 		if _, twice := args[name]; twice {
-			return nil, Usagef("%s is given twice", name)
+			return nil, console.Usagef("%s is given twice", name)
 		}
 		if value == "-" {
 			if fromStdin != "" {
-				return nil, Usagef("%s=-: standard input is already read for %s", name, fromStdin)
+				return nil, console.Usagef("%s=-: standard input is already read for %s", name, fromStdin)
 			}
 			fromStdin = name
 		}
 		value, file, err := fetchValue(value, stdin)
 		if err != nil {
-			return nil, Usagef("%s: %w", name, err)
+			return nil, console.Usagef("%s: %w", name, err)
 		}
 		var warning string
 		if args[name], warning, err = param.parseArgument(value, file); err != nil {
-			return nil, Usagef("%s of %s %w", name, task, err)
+			return nil, console.Usagef("%s of %s %w", name, task, err)
 		}
 		if warning != "" {
 			warn(name + " " + warning)
@@ -79,7 +80,7 @@ func ParseArgs(
 		}
 	}
 	if missing != nil {
-		return nil, Usagef("%s needs %s; add %s", task, strings.Join(missing, " and "), strings.Join(examples, " "))
+		return nil, console.Usagef("%s needs %s; add %s", task, strings.Join(missing, " and "), strings.Join(examples, " "))
 	}
 	return args, nil
 }
@@ -91,21 +92,21 @@ func readObject(
 ) error {
 	text, file, err := fetchValue(from, stdin)
 	if err != nil {
-		return Usagef("read the arguments: %w", err)
+		return console.Usagef("read the arguments: %w", err)
 	}
 	if err := textfile.CheckJSON([]byte(text)); err != nil && (looksLikeJSON(text) || isJSONFile(file)) {
-		return Usagef("%s: %w", cmp.Or(file, from), err)
+		return console.Usagef("%s: %w", cmp.Or(file, from), err)
 	}
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(text), &object); err != nil || object == nil {
-		return Usagef(`%s: %s is not a JSON object with args, such as {"x": 1}`, from, abbreviate(text))
+		return console.Usagef(`%s: %s is not a JSON object with args, such as {"x": 1}`, from, abbreviate(text))
 	}
 	for name, value := range object {
 		if schema.param(name) == nil {
-			return Usagef("%s: %s has no parameter %q; it has %s", from, task, name, parameterList(schema.Properties))
+			return console.Usagef("%s: %s has no parameter %q; it has %s", from, task, name, parameterList(schema.Properties))
 		}
 		if _, twice := args[name]; twice {
-			return Usagef("%s is given twice", name)
+			return console.Usagef("%s is given twice", name)
 		}
 		args[name] = value
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/taskpacks"
 )
 
@@ -172,7 +173,7 @@ func TestParseArgs(t *testing.T) {
 		{[]string{"s=-", "x=-"}, "already read for s"},
 	} {
 		_, err := ParseArgs("p.main.f", schema, tt.texts, strings.NewReader("1"), func(string) {})
-		var usage *UsageError
+		var usage *console.UsageError
 		if !errors.As(err, &usage) || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%q: got %v, want a usage error with %q", tt.texts, err, tt.want)
 		}

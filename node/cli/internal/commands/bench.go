@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/bench"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/internal/options"
 )
@@ -30,7 +31,7 @@ With --local, the command first starts a cluster on this machine. Its data is de
   pytasks bench --local 3 --tasks 400000 --connections 16 --batch 100
   pytasks bench --local 3 --tasks 2000 --connections 1 --wait --at follower
   pytasks bench --local 1 --install ./hello --type hello.main.greet`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	flags := cmd.Flags()
 	flags.IntVar(&o.Tasks, "tasks", 10_000, "how many tasks to submit, or to read with --get")
@@ -50,26 +51,26 @@ With --local, the command first starts a cluster on this machine. Its data is de
 	flags.StringVar(&install, "install", "", "folder, archive or URL of a pack to install on the --local nodes")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := o.Validate(); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
 		switch {
 		case !slices.Contains([]string{"all", "leader", "follower"}, at):
-			return Usagef("--at %q: must be all, leader or follower", at)
+			return console.Usagef("--at %q: must be all, leader or follower", at)
 		case local.Nodes < 0:
-			return Usagef("--local %d: must be at least 1", local.Nodes)
-		case local.Nodes > 0 && c.addr != "":
-			return Usagef("--local cannot be combined with --addr")
+			return console.Usagef("--local %d: must be at least 1", local.Nodes)
+		case local.Nodes > 0 && c.Addr != "":
+			return console.Usagef("--local cannot be combined with --addr")
 		case local.Nodes == 0 && (local.CPUs != 0 || install != ""):
-			return Usagef("--cpus and --install need --local")
+			return console.Usagef("--cpus and --install need --local")
 		case local.CPUs < 0:
-			return Usagef("--cpus %d: must be at least 1", local.CPUs)
+			return console.Usagef("--cpus %d: must be at least 1", local.CPUs)
 		case local.Nodes != 0 && c.StartLocal == nil:
 			return needsNode("bench --local")
 		}
 		var api *client.Client
 		var err error
 		if local.Nodes == 0 {
-			if api, err = c.client(); err != nil {
+			if api, err = c.Client(); err != nil {
 				return err
 			}
 		} else {
@@ -78,7 +79,7 @@ With --local, the command first starts a cluster on this machine. Its data is de
 				return err
 			}
 			defer stop()
-			if api, err = c.clientFor(addrs); err != nil {
+			if api, err = c.ClientFor(addrs); err != nil {
 				return err
 			}
 		}
@@ -147,7 +148,7 @@ func (c *CLI) bench(ctx context.Context, o bench.Options) error {
 }
 
 func (c *CLI) printReport(r *bench.Report) error {
-	t := c.table()
+	t := c.Table()
 	rate := func(name string, perSecond float64) { t.Row(name, thousands(int64(perSecond))+"/s") }
 	t.Row("tasks", fmt.Sprintf("%s of %s, %d connections, %d per request, %s",
 		thousands(int64(r.Tasks)), r.Type, r.Connections, r.Batch, r.Mode))
@@ -173,7 +174,7 @@ func (c *CLI) printReport(r *bench.Report) error {
 // showBenchProgress shows the progress until ctx ends: in a progress bar, or without a terminal as
 // a line every two seconds.
 func (c *CLI) showBenchProgress(ctx context.Context, load *bench.Load) {
-	b := c.progressBar("connecting")
+	b := c.ProgressBar("connecting")
 	defer b.Close()
 	interval := 2 * time.Second
 	if b != nil {

@@ -1,66 +1,41 @@
 package commands
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"runtime"
-	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
+	"pytasks/node/cli/internal/programs"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
-	"pytasks/node/internal/options"
-	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
-// The exit codes of the command line.
-const (
-	ExitOK          = 0
-	ExitFailed      = 1 // the task failed, the node did not start, or the cluster refused the request
-	ExitUsage       = 2 // the command line is wrong
-	ExitUnreachable = 3 // no node could be reached
-)
-
-// CLI is one run of the command line.
+// CLI is a console with the tree of commands.
 type CLI struct {
-	In      io.Reader
-	Out     io.Writer
-	Err     io.Writer
-	Getenv  func(string) string
+	console.Console
 	Version string
-	JSON    bool // --json
 
 	// NodeCommands make the commands that need the code of a node, by their path, such as "pack test". StartLocal
 	// starts the nodes of `bench --local`. Both are nil in a program that is only a client.
 	NodeCommands map[string]func() *cobra.Command
 	StartLocal   func(ctx context.Context, nodes, cpus int) (addrs []string, stop func(), err error)
 
-	addr  string // --addr
-	token string // --token
-	ca    string // --ca
-
 	environment string // --environment
-
-	refresh time.Duration  // how often live output is updated; 0 means watchInterval
-	api     *client.Client // set by the first call of client
-	browser string         // the program that opens a file or a URL; empty means the system's default
+	browser     string // the program that opens a file or a URL; empty means the system's default
 }
 
 // New returns the command line of this process.
 func New(version string) *CLI {
-	return &CLI{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Getenv: getenv, Version: version}
+	return &CLI{Console: console.New(), Version: version}
 }
 
 // errorWithPage is an error about a task, with the address of the task's page on the dashboard.
@@ -71,39 +46,20 @@ type errorWithPage struct {
 
 func (e *errorWithPage) Unwrap() error { return e.error }
 
-// UsageError is an error in the command line itself. The exit code is ExitUsage.
-type UsageError struct{ Err error }
-
-func (e *UsageError) Error() string { return e.Err.Error() }
-func (e *UsageError) Unwrap() error { return e.Err }
-
-// ExitError sets the exit code. If Err is nil, nothing is printed.
-type ExitError struct {
-	Code int
-	Err  error
-}
-
-func (e *ExitError) Error() string { return fmt.Sprintf("exit code %d: %v", e.Code, e.Err) }
-
-// Usagef returns a UsageError.
-func Usagef(format string, args ...any) error {
-	return &UsageError{fmt.Errorf(format, args...)}
-}
-
 // Execute runs a command line and returns the exit code of the process.
 func (c *CLI) Execute(ctx context.Context, args []string) int {
 	c.Out, c.Err = term.Filtered(c.Out), term.Filtered(c.Err) // pipes and files get all bytes unchanged
-	defer c.resetColours()
+	defer c.ResetColours()
 	root := c.root()
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
-	if c.api != nil {
-		c.api.Close()
+	if c.API != nil {
+		c.API.Close()
 	}
 	if err == nil {
-		return ExitOK
+		return console.ExitOK
 	}
-	if exit, ok := errors.AsType[*ExitError](err); ok {
+	if exit, ok := errors.AsType[*console.ExitError](err); ok {
 		if exit.Err != nil {
 			c.printError(cmd, exit.Err)
 		}
@@ -115,23 +71,23 @@ func (c *CLI) Execute(ctx context.Context, args []string) int {
 // printError prints the error of a command, and returns its exit code.
 func (c *CLI) printError(cmd *cobra.Command, err error) int {
 	fmt.Fprintf(c.Err, "pytasks: %s\n", term.PrintableLines(err.Error())) // the text may come from a task
-	var usage *UsageError
+	var usage *console.UsageError
 	var unreachable *client.UnreachableError
 	var refused *client.APIError
 	var task *errorWithPage
 	switch {
 	case errors.As(err, &usage):
 		fmt.Fprintf(c.Err, "See `%s --help`.\n", cmd.CommandPath())
-		return ExitUsage
+		return console.ExitUsage
 	case errors.As(err, &unreachable):
-		return ExitUnreachable
+		return console.ExitUnreachable
 	case errors.As(err, &refused) && refused.Code == wire.CodeTokenMissing:
 		fmt.Fprintf(c.Err, "The first user of a cluster is %s. The password is in the file %s in the data directory "+
 			"of the first leader.\n", local.FirstUser, local.PasswordFile)
 	case errors.As(err, &task) && !c.JSON:
-		fmt.Fprintf(c.Err, "See %s\n", c.pageHint(task.page))
+		fmt.Fprintf(c.Err, "See %s\n", c.PageHint(task.page))
 	}
-	return ExitFailed
+	return console.ExitFailed
 }
 
 // root returns the root command with all subcommands.
@@ -148,11 +104,10 @@ func (c *CLI) root() *cobra.Command {
 			c.ofNode("doctor", "Check whether a node can work on this machine"),
 			hidden(c.ofNode("host", "Commands that up runs on a machine")),
 		}},
-		{"Use a cluster", []*cobra.Command{
-			c.dashboardCommand(), c.runCommand(), c.spreadCommand(), c.submitCommand(), c.execCommand(), c.runsCommand(),
-			c.taskCommand(), c.workflowCommand(), c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(),
-			c.topCommand(),
-		}},
+		{"Use a cluster", append(programs.Commands(&c.Console),
+			c.dashboardCommand(), c.runCommand(), c.taskCommand(), c.workflowCommand(), c.scheduleCommand(),
+			c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
+		)},
 		{"Operate a cluster", []*cobra.Command{
 			c.clusterCommand(), c.nodeCommand(), c.inviteCommand(), c.limitCommand(),
 			c.snapshotCommand(), c.webhookCommand(),
@@ -201,7 +156,7 @@ Exit codes:
 	root.SetIn(c.In)
 	root.SetOut(c.Out)
 	root.SetErr(c.Err)
-	useForms(root)
+	console.UseForms(root)
 	c.addHelp(root)
 	return root
 }
@@ -244,132 +199,22 @@ func Group(name, short string, commands ...*cobra.Command) *cobra.Command {
 }
 
 func unknownCommand(group *cobra.Command, word string) error {
-	return Usagef("unknown command `%s %s`%s", group.CommandPath(), word, suggestCommand(group, word))
-}
-
-// Exactly requires one argument for each name. The error message contains the names.
-func Exactly(names ...string) cobra.PositionalArgs {
-	return func(cmd *cobra.Command, args []string) error {
-		switch {
-		case len(args) == len(names):
-			return nil
-		case len(names) == 0:
-			return Usagef("%s takes no arguments, got %q", cmd.CommandPath(), args[0])
-		case len(args) < len(names):
-			return Usagef("%s needs %s", cmd.CommandPath(), strings.Join(names[len(args):], " and "))
-		}
-		return Usagef("%s takes only %s, got %q as well", cmd.CommandPath(), strings.Join(names, " and "), args[len(names)])
-	}
-}
-
-// ClientFlags adds the flags that all commands for a running cluster have.
-func (c *CLI) ClientFlags(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().StringVar(&c.addr, "addr", "",
-		"node URLs, separated by commas; uses the first that responds; replaces a remembered cluster [$PYTASKS_ADDR] "+
-			"(default "+client.DefaultAddr+")")
-	cmd.Flags().StringVar(&c.token, "token", "",
-		"API token, or @FILE to read it from a file [$PYTASKS_TOKEN] (default: this machine's key or token)")
-	cmd.Flags().StringVar(&c.ca, "ca", "", "CA certificate file for https URLs [$PYTASKS_CA] (default: the system's)")
-	c.JSONFlag(cmd)
-	return cmd
-}
-
-// JSONFlag adds --json.
-func (c *CLI) JSONFlag(cmd *cobra.Command) { cmd.Flags().BoolVar(&c.JSON, "json", false, "print JSON") }
-
-// addrs returns the addresses from --addr or the environment. None means the current cluster.
-func (c *CLI) addrs() []string {
-	text := textfile.Trim(cmp.Or(c.addr, c.Getenv("PYTASKS_ADDR")))
-	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
-}
-
-// client returns the client for the nodes of --addr. Every call returns the same one.
-func (c *CLI) client() (api *client.Client, err error) {
-	if c.api == nil {
-		if c.api, err = c.clientFor(c.addrs()); err != nil {
-			return nil, err
-		}
-		c.announce(c.api)
-		var once sync.Once // --watch sends many requests
-		c.api.OnStale = func(addr string) {
-			once.Do(func() {
-				fmt.Fprintf(c.Err, "warning: %s cannot reach a majority of the cluster; this output may be out of date\n", addr)
-			})
-		}
-	}
-	return c.api, nil
-}
-
-// runFunc is the RunE of a command.
-type runFunc = func(cmd *cobra.Command, args []string) error
-
-// withClient returns the RunE of a command that calls the nodes of --addr.
-func (c *CLI) withClient(run func(ctx context.Context, api *client.Client, args []string) error) runFunc {
-	return func(cmd *cobra.Command, args []string) error {
-		api, err := c.client()
-		if err != nil {
-			return err
-		}
-		return run(cmd.Context(), api, args)
-	}
-}
-
-// clientFor returns a client for the nodes at these addresses.
-func (c *CLI) clientFor(addrs []string) (*client.Client, error) {
-	if c.api != nil && c.api.Remembered() != nil && len(addrs) == 1 { // a node that the cluster has named
-		return c.api.Node(addrs[0])
-	}
-	token, err := c.readToken()
-	if err != nil {
-		return nil, err
-	}
-	api, err := client.New(client.Options{
-		Addrs: addrs, CA: cmp.Or(c.ca, c.Getenv("PYTASKS_CA")),
-		Token: token, TokenDir: client.LocalTokenDir(c.Getenv), DataDir: c.DataDir(""),
-		Getenv: c.Getenv,
-	})
-	if err != nil {
-		return nil, &UsageError{err}
-	}
-	return api, nil
-}
-
-// readToken returns the token from --token or the environment, or "".
-func (c *CLI) readToken() (string, error) {
-	token := cmp.Or(c.token, c.Getenv("PYTASKS_TOKEN"))
-	if file, ok := strings.CutPrefix(token, "@"); ok {
-		text, err := textfile.Read(file)
-		if err != nil {
-			return "", &UsageError{fmt.Errorf("--token: %w", err)}
-		}
-		if token = string(text); textfile.Trim(token) == "" {
-			c.Warn("the token file " + file + " is empty")
-		}
-	}
-	return textfile.Trim(token), nil
-}
-
-// DataDir returns the data directory from the flag, the environment, or else the default one.
-func (c *CLI) DataDir(flag string) string {
-	if dir := cmp.Or(flag, c.Getenv("PYTASKS_DATA_DIR")); dir != "" {
-		return dir
-	}
-	return options.DefaultDataDir(os.Geteuid(), c.Getenv)
+	return console.Usagef("unknown command `%s %s`%s", group.CommandPath(), word, console.SuggestCommand(group, word))
 }
 
 // removeCommand returns an rm command that takes one argument, has no flags of its own, and prints nothing.
 func (c *CLI) removeCommand(
-	arg, short string, remove func(*client.Client, context.Context, string) error, list completion,
+	arg, short string, remove func(*client.Client, context.Context, string) error, list console.Completion,
 ) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "rm " + arg, Short: short, Args: Exactly(arg)})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := c.ClientFlags(&cobra.Command{Use: "rm " + arg, Short: short, Args: console.Exactly(arg)})
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		return remove(api, ctx, args[0])
 	})
 	return c.CompleteFirst(cmd, list)
 }
 
 func (c *CLI) versionCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "version", Short: "Print the version", Args: Exactly()}
+	cmd := &cobra.Command{Use: "version", Short: "Print the version", Args: console.Exactly()}
 	c.JSONFlag(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error { return c.printVersion() }
 	return cmd
@@ -381,44 +226,12 @@ func (c *CLI) printVersion() error {
 		"pytasks %s %s %s\n", c.Version, runtime.Version(), platform)
 }
 
-// suggestCommand returns the end of the error message for an unknown command. It suggests the first
-// of these that exists:
-//
-//   - a command at the same level that has word in SuggestFor;
-//   - commands with this name elsewhere, such as `pytasks cluster status` for `pytasks status`;
-//   - a command at the same level with a similar name.
-func suggestCommand(parent *cobra.Command, word string) string {
-	for _, sub := range parent.Commands() {
-		if slices.Contains(sub.SuggestFor, word) {
-			return "; did you mean `" + sub.CommandPath() + "`?"
-		}
-	}
-	var same, siblings []string
-	var search func(*cobra.Command)
-	search = func(cmd *cobra.Command) {
-		for _, sub := range cmd.Commands() {
-			if (sub.Name() == word || sub.HasAlias(word)) && !sub.Hidden {
-				same = append(same, "`"+sub.CommandPath()+"`")
-			}
-			search(sub)
-		}
-	}
-	search(parent.Root())
-	if len(same) > 0 {
-		return "; did you mean " + strings.Join(same, " or ") + "?"
-	}
-	for _, sub := range parent.Commands() {
-		siblings = append(siblings, sub.Name())
-	}
-	return typo.Hint(word, siblings)
-}
-
 // flagError turns an error about flags into a usage error. For an unknown flag, it suggests a
 // similar one.
 func flagError(cmd *cobra.Command, err error) error {
 	unknown, ok := errors.AsType[*pflag.NotExistError](err)
 	if !ok {
-		return &UsageError{err}
+		return &console.UsageError{Err: err}
 	}
 	if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
 		return unknownCommand(cmd, cmd.Flags().Arg(0)) // a group has none of the flags of its commands
@@ -431,9 +244,9 @@ func flagError(cmd *cobra.Command, err error) error {
 		meant = typo.Closest(word, names)
 	}
 	if meant == "" {
-		return &UsageError{err}
+		return &console.UsageError{Err: err}
 	}
-	return Usagef("%w; did you mean \"--%s\"?", err, meant)
+	return console.Usagef("%w; did you mean \"--%s\"?", err, meant)
 }
 
 // flagSynonyms maps the names of options in Celery and in our API to our flags.

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/client/clienttest"
 )
@@ -30,7 +31,7 @@ func runCLI(t *testing.T, env map[string]string, args ...string) (code int, out,
 // runCLIUntil is runCLI for a command that runs until ctx ends.
 func runCLIUntil(ctx context.Context, env map[string]string, args ...string) (code int, out, errs string) {
 	var stdout, stderr strings.Builder
-	c := &CLI{In: strings.NewReader("41\n"), Out: &stdout, Err: &stderr, Getenv: func(name string) string { return env[name] }}
+	c := &CLI{Console: console.Console{In: strings.NewReader("41\n"), Out: &stdout, Err: &stderr, Getenv: func(name string) string { return env[name] }}}
 	code = c.Execute(ctx, args)
 	return code, stdout.String(), stderr.String()
 }
@@ -221,7 +222,7 @@ func TestTokenIsNew(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code, out, errs := runCLI(t, env, "token", "--addr", url); code != ExitOK || out != token+"\n" {
+	if code, out, errs := runCLI(t, env, "token", "--addr", url); code != console.ExitOK || out != token+"\n" {
 		t.Errorf("got exit code %d, %q, %q; want the token %s", code, out, errs, token)
 	}
 }
@@ -234,7 +235,7 @@ func TestNeedsToken(t *testing.T) {
 		return true
 	}
 	code, _, errs := runCLI(t, nil, "task", "ls", "--addr", url)
-	if code != ExitFailed || !strings.Contains(errs, "The first user of a cluster is admin. The password is in the file admin-password") {
+	if code != console.ExitFailed || !strings.Contains(errs, "The first user of a cluster is admin. The password is in the file admin-password") {
 		t.Errorf("got exit code %d, %q", code, errs)
 	}
 }
@@ -302,7 +303,7 @@ func TestRunNamesItsTaskWhenStopped(t *testing.T) {
 		return false
 	}
 	var stderr strings.Builder
-	c := &CLI{Out: io.Discard, Err: &stderr, Getenv: func(string) string { return "" }}
+	c := &CLI{Console: console.Console{Out: io.Discard, Err: &stderr, Getenv: func(string) string { return "" }}}
 	code := c.Execute(ctx, []string{"run", "test.main.add", "x=1", "y=2", "--wait", "--addr", url})
 	const id = "0192f0c1-0000-7000-8000-000000000000"
 	want := "stopped waiting for task " + id + ", which continues: stopped by a signal\nSee " + url + "/#task/" + id
@@ -326,7 +327,7 @@ func TestRunWithoutCluster(t *testing.T) {
 		}
 		return true
 	}
-	wantIn(t, execute(t, ExitFailed, "run", "test.main.add", "x=1", "y=2", "--addr", url), "Node n has not joined a cluster yet.")
+	wantIn(t, execute(t, console.ExitFailed, "run", "test.main.add", "x=1", "y=2", "--addr", url), "Node n has not joined a cluster yet.")
 }
 
 // TestRunSendsOptions checks the body of POST /task, and that it contains only the options that the
@@ -423,7 +424,7 @@ func TestTaskListWide(t *testing.T) {
 	if !strings.Contains(out, "Error: a\n") {
 		t.Errorf("the error of the failed task is missing:\n%s", out)
 	}
-	if code, _, errs := runCLI(t, nil, "task", "ls", "--output", "json", "--addr", url); code != ExitUsage || !strings.Contains(errs, "--json") {
+	if code, _, errs := runCLI(t, nil, "task", "ls", "--output", "json", "--addr", url); code != console.ExitUsage || !strings.Contains(errs, "--json") {
 		t.Errorf("another output: got %d, %q", code, errs)
 	}
 }
@@ -451,7 +452,7 @@ func TestAuditIsWhole(t *testing.T) {
 // TestShowTask: a running task is shown with its release and its progress.
 func TestShowTask(t *testing.T) {
 	var out strings.Builder
-	c := &CLI{Out: &out}
+	c := &CLI{Console: console.Console{Out: &out}}
 	err := c.showTask(&client.Task{ID: "1", Status: "STARTED", Release: "1.0+ab", Attempt: 1, Node: "n1", Progress: &client.Progress{Fraction: 0.254, Text: "step 2"}}, "http://n1/#task/1")
 	if err != nil {
 		t.Fatal(err)

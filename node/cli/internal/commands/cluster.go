@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/up"
@@ -27,12 +28,12 @@ func (c *CLI) clusterStatusCommand() *cobra.Command {
 code is 1 if there is a problem, and 0 if there are only warnings.`,
 		Example: `  pytasks cluster status
   pytasks cluster status --watch`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		return c.clusterStatus(ctx, api)
 	})
-	return c.watchable(cmd)
+	return c.Watchable(cmd)
 }
 
 // clusterStatus prints the health of the cluster. It returns an error if there is a problem.
@@ -68,9 +69,9 @@ func (c *CLI) clusterStatus(ctx context.Context, api *client.Client) error {
 		fmt.Fprint(c.Out, info+problems)
 	}
 	if known := api.Remembered(); failures > 0 && known != nil && known.Up != nil {
-		return fmt.Errorf("the cluster has %s; `pytasks up` checks its machines and repairs them", Plural(failures, "problem"))
+		return fmt.Errorf("the cluster has %s; `pytasks up` checks its machines and repairs them", console.Plural(failures, "problem"))
 	} else if failures > 0 {
-		return fmt.Errorf("the cluster has %s", Plural(failures, "problem"))
+		return fmt.Errorf("the cluster has %s", console.Plural(failures, "problem"))
 	}
 	return nil
 }
@@ -89,7 +90,7 @@ func summarize(v *client.Cluster) string {
 	if len(voters) == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("%s, %d voting: %s.\n", Plural(len(v.Nodes), "node"), len(voters), strings.Join(voters, ", "))
+	text := fmt.Sprintf("%s, %d voting: %s.\n", console.Plural(len(v.Nodes), "node"), len(voters), strings.Join(voters, ", "))
 	if isLarge(v.Nodes) {
 		text += describeNodes(v.Nodes)
 	}
@@ -105,9 +106,9 @@ func (c *CLI) clusterStepDownCommand() *cobra.Command {
 		Short: "Move leadership to another node",
 		Long: `Move leadership to another node, preferably one that is not draining. This takes a few
 milliseconds. No data is lost and no request fails.`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		leader, err := api.StepDown(ctx)
 		if err != nil {
 			return err

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -21,17 +22,17 @@ func TestClusterStatus(t *testing.T) {
 	}{
 		{"healthy", `{"leader": "a", "health": {"ok": true, "problems": [], "notes": ["Any one node can fail."]}, ` + nodes, 0,
 			"2 nodes, 2 voting: a, b.\nNode a is the leader.\nTasks: 1 waiting, 2 running.\nAny one node can fail.\n", ""},
-		{"a problem", `{"leader": "a", "health": {` + down + `, "notes": ["A note."]}, ` + nodes, ExitFailed,
+		{"a problem", `{"leader": "a", "health": {` + down + `, "notes": ["A note."]}, ` + nodes, console.ExitFailed,
 			"2 nodes, 2 voting: a, b.\nNode a is the leader.\nTasks: 1 waiting, 2 running.\nA note.\n! Node c is down. Start it again.\n",
 			"pytasks: the cluster has 1 problem\n"},
 		{"a warning", `{"leader": "a", "health": {"ok": true, "problems": [{"severity": "warning", "message": "Start node c."}]}, ` + nodes, 0,
 			"2 nodes, 2 voting: a, b.\nNode a is the leader.\nTasks: 1 waiting, 2 running.\n! Start node c.\n", ""},
-		{"no leader", `{"leader": null, "health": {` + down + `, "notes": ["A note."]}, ` + nodes, ExitFailed,
+		{"no leader", `{"leader": null, "health": {` + down + `, "notes": ["A note."]}, ` + nodes, console.ExitFailed,
 			"! Node c is down. Start it again.\n2 nodes, 2 voting: a, b.\nTasks: 1 waiting, 2 running.\nA note.\n",
 			"pytasks: the cluster has 1 problem\n"},
-		{"not joined", `{"leader": null, "health": {` + down + `, "notes": []}, "nodes": [{"name": "a", "role": "none"}]`, ExitFailed,
+		{"not joined", `{"leader": null, "health": {` + down + `, "notes": []}, "nodes": [{"name": "a", "role": "none"}]`, console.ExitFailed,
 			"! Node c is down. Start it again.\n", "pytasks: the cluster has 1 problem\n"},
-		{"older release", `{"leader": "a", ` + nodes, ExitFailed,
+		{"older release", `{"leader": "a", ` + nodes, console.ExitFailed,
 			"2 nodes, 2 voting: a, b.\nNode a is the leader.\nTasks: 1 waiting, 2 running.\n",
 			"pytasks: node a runs an older release, which does not report problems; use --addr to ask an upgraded node\n"},
 	} {

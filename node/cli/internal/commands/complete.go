@@ -6,65 +6,14 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"strings"
-	"time"
-
-	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 )
 
-const (
-	// completeTimeout is how long shell completion waits for the cluster.
-	completeTimeout = time.Second
-	// completeTasks is how many task ids completion offers, newest first.
-	completeTasks = 50
-)
-
-// completion returns words for shell completion. A word can be followed by a tab and a description.
-type completion func(ctx context.Context, api *client.Client) ([]string, error)
-
-// CompleteFirst adds shell completion for the first argument of a command.
-func (c *CLI) CompleteFirst(cmd *cobra.Command, list completion) *cobra.Command {
-	complete := c.completeEach(cmd, list).ValidArgsFunction
-	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
-		if len(args) > 0 {
-			return nil, cobra.ShellCompDirectiveNoFileComp
-		}
-		return complete(cmd, args, prefix)
-	}
-	return cmd
-}
-
-// completeEach adds shell completion for every argument of a command. It does not offer a word
-// twice. If the cluster does not respond, it offers nothing.
-func (c *CLI) completeEach(cmd *cobra.Command, list completion) *cobra.Command {
-	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
-		api, err := c.client()
-		if err != nil {
-			return nil, cobra.ShellCompDirectiveNoFileComp
-		}
-		api.RetryFor = 0
-		ctx, cancel := context.WithTimeout(cmd.Context(), completeTimeout)
-		defer cancel()
-		words, err := list(ctx, api)
-		if err != nil {
-			return nil, cobra.ShellCompDirectiveNoFileComp
-		}
-		return slices.DeleteFunc(words, func(word string) bool {
-			name, _, _ := strings.Cut(word, "\t")
-			return !strings.HasPrefix(word, prefix) || slices.Contains(args, name)
-		}), cobra.ShellCompDirectiveNoFileComp
-	}
-	return cmd
-}
-
-// completeFlag adds shell completion for the values of a flag.
-func completeFlag(cmd *cobra.Command, flag string, values ...string) {
-	complete := cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp)
-	_ = cmd.RegisterFlagCompletionFunc(flag, complete) // fails only if there is no such flag
-}
+// completeTasks is how many task ids completion offers, newest first.
+const completeTasks = 50
 
 func completeTypes(ctx context.Context, api *client.Client) ([]string, error) {
 	types, err := api.Types(ctx)
@@ -93,7 +42,7 @@ func completeNodes(ctx context.Context, api *client.Client) ([]string, error) {
 }
 
 // completeFrom offers a word for each item of a list. Neighbours with the same word count once.
-func completeFrom[T any](list listMethod[T], word func(T) string) completion {
+func completeFrom[T any](list listMethod[T], word func(T) string) console.Completion {
 	return func(ctx context.Context, api *client.Client) (words []string, err error) {
 		items, _, err := list(api, ctx)
 		for _, item := range items {

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 )
 
@@ -43,7 +44,7 @@ For a remembered cluster, the command serves the dashboard on this machine until
 		Args: cobra.MaximumNArgs(1),
 	})
 	cmd.Flags().BoolVar(&show, "print", false, "print the link instead of opening a browser")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		page, err := findPage(ctx, api, args)
 		if err != nil {
 			return err
@@ -126,7 +127,7 @@ func findPage(ctx context.Context, api *client.Client, args []string) (string, e
 	if err != nil {
 		return "", err
 	}
-	if _, err := api.Task(ctx, id, 0); isNotFound(err) {
+	if _, err := api.Task(ctx, id, 0); console.IsNotFound(err) {
 		return "", err
 	}
 	return "task/" + url.PathEscape(id), nil

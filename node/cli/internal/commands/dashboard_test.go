@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -38,8 +39,8 @@ func TestDashboard(t *testing.T) {
 		return true
 	}
 	var out, errs strings.Builder
-	c := &CLI{Out: &out, Err: &errs, browser: browser, Getenv: func(name string) string { return map[string]string{"DISPLAY": ":0"}[name] }}
-	if code := c.Execute(t.Context(), []string{"dashboard", "--addr", url}); code != ExitOK || out.String() != "" {
+	c := &CLI{Console: console.Console{Out: &out, Err: &errs, Getenv: func(name string) string { return map[string]string{"DISPLAY": ":0"}[name] }}, browser: browser}
+	if code := c.Execute(t.Context(), []string{"dashboard", "--addr", url}); code != console.ExitOK || out.String() != "" {
 		t.Errorf("got exit code %d, %q, %q", code, out.String(), errs.String())
 	}
 	text, err := os.ReadFile(seen)
@@ -79,14 +80,14 @@ func TestDashboardLink(t *testing.T) {
 		args         []string
 		out          string
 	}{
-		{200, ExitOK, []string{"--print"}, url + "/#login=login-x\n"},
-		{200, ExitOK, nil, url + "/#login=login-x\n"},
-		{200, ExitOK, []string{"0192f0c1"}, url + "/#login=login-x&to=task/0192f0c1-0000-7000-8000-000000000000\n"},
-		{200, ExitOK, []string{"tasks?status=FAILURE"}, url + "/#login=login-x&to=tasks?status=FAILURE\n"},
-		{200, ExitFailed, []string{"nope"}, ""},
-		{401, ExitOK, nil, url + "/\n"}, // the page asks for the password
-		{401, ExitOK, []string{"nodes"}, url + "/#nodes\n"},
-		{403, ExitFailed, nil, ""},
+		{200, console.ExitOK, []string{"--print"}, url + "/#login=login-x\n"},
+		{200, console.ExitOK, nil, url + "/#login=login-x\n"},
+		{200, console.ExitOK, []string{"0192f0c1"}, url + "/#login=login-x&to=task/0192f0c1-0000-7000-8000-000000000000\n"},
+		{200, console.ExitOK, []string{"tasks?status=FAILURE"}, url + "/#login=login-x&to=tasks?status=FAILURE\n"},
+		{200, console.ExitFailed, []string{"nope"}, ""},
+		{401, console.ExitOK, nil, url + "/\n"}, // the page asks for the password
+		{401, console.ExitOK, []string{"nodes"}, url + "/#nodes\n"},
+		{403, console.ExitFailed, nil, ""},
 	} {
 		status = tt.status
 		code, out, errs := runCLI(t, nil, append([]string{"dashboard", "--addr", url}, tt.args...)...)

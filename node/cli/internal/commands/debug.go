@@ -19,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
 )
@@ -59,7 +60,7 @@ secrets, tokens, users, arguments, results or logs.`,
 	})
 	cmd.Flags().BoolVar(&profiles, "pprof", false,
 		"add goroutine and heap profiles; only for nodes on this machine that were started with --pprof")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		name := "pytasks-debug-" + time.Now().UTC().Format("20060102-150405")
 		file := name + ".tar.gz"
 		if len(args) > 0 {
@@ -95,7 +96,7 @@ func (b *bundle) add(name string, body []byte) { b.files = append(b.files, bundl
 func (b *bundle) collect(ctx context.Context, c *CLI, api *client.Client) error {
 	fmt.Fprintf(&b.about, "created    %s\nclient     %s %s %s/%s\n",
 		time.Now().UTC().Format(time.RFC3339), c.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
-	bar := c.progressBar("contacting the nodes")
+	bar := c.ProgressBar("contacting the nodes")
 	defer bar.Close()
 	waiting, seen, reached := append([]string{}, api.Addrs...), map[string]bool{}, map[string]bool{}
 	var last error
@@ -108,7 +109,7 @@ func (b *bundle) collect(ctx context.Context, c *CLI, api *client.Client) error 
 		seen[base] = true
 		bar.Update(float64(done)/float64(done+len(waiting)+1), "contacting "+redacted(base))
 		fmt.Fprintf(&b.about, "\nnode at    %s\n", redacted(base))
-		node, err := c.clientFor([]string{withLogin(base, c.addrs())})
+		node, err := c.ClientFor([]string{withLogin(base, c.Addrs())})
 		if err != nil {
 			fmt.Fprintf(&b.about, "  %v\n", err)
 			continue
@@ -259,7 +260,7 @@ func (c *CLI) writeBundle(file string, b *bundle) error {
 		}
 		return c.PrintJSON(map[string]any{"file": file, "files": names})
 	}
-	table := c.table()
+	table := c.Table()
 	for _, part := range b.files {
 		table.Row("  "+part.name, thousands(int64(len(part.body)))+" bytes")
 	}
@@ -267,6 +268,6 @@ func (c *CLI) writeBundle(file string, b *bundle) error {
 		return err
 	}
 	_, err = fmt.Fprintf(c.Out, "Wrote %s to %s. Check them before you share them: "+
-		"they contain names of nodes, tasks and packs, and addresses.\n", Plural(len(b.files), "file"), file)
+		"they contain names of nodes, tasks and packs, and addresses.\n", console.Plural(len(b.files), "file"), file)
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
@@ -43,17 +44,17 @@ The next attempt of a task gets the new value. You need not install the pack aga
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || len(args) == 1 && strings.Contains(args[0], "=") {
 				// Do not repeat the arguments, because one of them is probably a secret.
-				return Usagef("%s takes only the name of the variable; it asks for the value, or reads it from standard input",
+				return console.Usagef("%s takes only the name of the variable; it asks for the value, or reads it from standard input",
 					cmd.CommandPath())
 			}
-			return Exactly("NAME")(cmd, args)
+			return console.Exactly("NAME")(cmd, args)
 		},
 	})
 	cmd.Flags().StringSliceVar(&packs, "pack", nil,
 		"pack whose tasks may use the variable, or '*' for all packs; can be repeated")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if len(packs) == 0 {
-			return Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
+			return console.Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
 		}
 		value, err := c.readValue(args[0])
 		if err != nil {
@@ -66,7 +67,7 @@ The next attempt of a task gets the new value. You need not install the pack aga
 			if pack == forms.AllPacks {
 				continue
 			}
-			if _, _, err := api.Pack(ctx, pack); isNotFound(err) { // only a warning, because people may install it later
+			if _, _, err := api.Pack(ctx, pack); console.IsNotFound(err) { // only a warning, because people may install it later
 				fmt.Fprintf(c.Err, "warning: there is no pack %s yet; if this is a typo, run `pytasks var rm %s --pack %[1]s`\n",
 					pack, args[0])
 			}
@@ -108,10 +109,10 @@ func (c *CLI) envRemoveCommand() *cobra.Command {
 		Short: "Remove an environment variable for tasks",
 		Example: `  pytasks var rm OPENAI_API_KEY
   pytasks var rm OPENAI_API_KEY --pack stats`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&pack, "pack", "", "remove it only for this pack (default: for all packs)")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		return api.RemoveEnv(ctx, args[0], pack)
 	})
 	return c.CompleteFirst(cmd, completeEnv)
@@ -148,12 +149,12 @@ func (c *CLI) envImportCommand() *cobra.Command {
 		Long: `Set the variables in a .env file for the tasks of a pack, as "pytasks var set" does for one. The file "-" is
 standard input. Other variables of the pack stay as they are.`,
 		Example: `  pytasks var import .env --pack shop`,
-		Args:    Exactly("FILE"),
+		Args:    console.Exactly("FILE"),
 	})
 	cmd.Flags().StringVar(&pack, "pack", "", "pack whose tasks may use the variables, or '*' for all packs")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if pack == "" {
-			return Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
+			return console.Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
 		}
 		variables, err := c.readDotenv(args[0])
 		if err != nil {
@@ -178,7 +179,7 @@ standard input. Other variables of the pack stay as they are.`,
 				"if it is no secret, remove it with `pytasks var rm`, and put it into env under [tool.pytasks]")
 		}
 		return c.PrintEither(map[string]any{"pack": pack, "variables": append([]string{}, names...)},
-			"set %s for %s\n", Plural(len(names), "variable"), pack)
+			"set %s for %s\n", console.Plural(len(names), "variable"), pack)
 	})
 	return cmd
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -28,7 +29,7 @@ func TestEnvSet(t *testing.T) {
 	want := []string{
 		`{"name":"KEY","pack":"tset","value":"41"}`, `{"name":"KEY","pack":"test","value":"41"}`, `{"name":"KEY","pack":"*","value":"41"}`,
 	}
-	if code != ExitOK || out != "" || !slices.Equal(bodies, want) {
+	if code != console.ExitOK || out != "" || !slices.Equal(bodies, want) {
 		t.Errorf("got exit code %d, %q and the requests %q, want %q", code, out, bodies, want)
 	}
 	wantIn(t, errs, "warning: the value has fewer than 6 characters")
@@ -36,13 +37,13 @@ func TestEnvSet(t *testing.T) {
 	if n := strings.Count(errs, "there is no pack"); n != 1 {
 		t.Errorf("got %d warnings about packs, want one:\n%s", n, errs)
 	}
-	wantIn(t, execute(t, ExitUsage, "env", "set", "KEY", "--addr", url), "needs --pack PACK")
+	wantIn(t, execute(t, console.ExitUsage, "env", "set", "KEY", "--addr", url), "needs --pack PACK")
 }
 
 // TestEnvSetWithValue: if somebody writes the value into the command, the error does not repeat it.
 func TestEnvSetWithValue(t *testing.T) {
 	for _, args := range [][]string{{"KEY=sk-live"}, {"KEY", "sk-live"}} {
-		errs := execute(t, ExitUsage, append([]string{"env", "set", "--pack", "a"}, args...)...)
+		errs := execute(t, console.ExitUsage, append([]string{"env", "set", "--pack", "a"}, args...)...)
 		wantIn(t, errs, "reads it from standard input")
 		if strings.Contains(errs, "sk-live") {
 			t.Errorf("%q: the error %q contains the value", args, errs)

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
@@ -27,8 +28,8 @@ func eventFlags(cmd *cobra.Command, f *wire.Filter) {
 	cmd.Flags().StringVar(&f.Owner, "owner", "", "only tasks and workflows of this user")
 	cmd.Flags().StringVar(&f.Workflow, "workflow", "", "only the workflow with this id, and its tasks")
 	cmd.Flags().StringVar(&f.Kind, "kind", "", "only events of tasks, or only those of workflows: task or workflow")
-	completeFlag(cmd, "status", slices.Concat(unfinished, finished)...)
-	completeFlag(cmd, "kind", wire.KindTask, wire.KindWorkflow)
+	console.CompleteFlag(cmd, "status", slices.Concat(unfinished, finished)...)
+	console.CompleteFlag(cmd, "kind", wire.KindTask, wire.KindWorkflow)
 }
 
 func (c *CLI) eventsCommand() *cobra.Command {
@@ -41,20 +42,20 @@ continues at another one of --addr, and misses nothing.`,
 		Example: `  pytasks events
   pytasks events --status FAILURE --type 'shop.*'
   pytasks events --since 1h --no-follow --json`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	eventFlags(cmd, f)
-	momentVar(cmd.Flags(), &since, "since",
+	console.MomentVar(cmd.Flags(), &since, "since",
 		"first print the events since this time: 2030-01-02T15:04:05Z, or 1h for an hour ago")
 	cmd.Flags().BoolVar(&noFollow, "no-follow", false, "only print the events so far; needs --since")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if noFollow && since == "" {
-			return Usagef("--no-follow needs --since, such as --since 1h")
+			return console.Usagef("--no-follow needs --since, such as --since 1h")
 		}
 		if err := f.Check(); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
-		query := queryOf(map[string]string{
+		query := console.QueryOf(map[string]string{
 			"type": f.Type, "tag": f.Tag, "owner": f.Owner, "workflow": f.Workflow, "kind": f.Kind, "since": since,
 		})
 		query["status"] = f.Status
@@ -70,7 +71,7 @@ continues at another one of --addr, and misses nothing.`,
 // printEvents prints events. With follow, it continues until ctx ends. If the first request succeeds, it
 // retries later ones until a node responds.
 func (c *CLI) printEvents(ctx context.Context, events *client.EventReader, follow bool) error {
-	colours := c.colours(c.Out)
+	colours := c.Colours(c.Out)
 	for began, warned := false, false; ; {
 		page, err := events.Next(ctx)
 		switch {
@@ -121,7 +122,7 @@ func isTemporary(err error) bool {
 func eventLine(e *client.Event, colours bool) string {
 	status := fmt.Sprintf("%-9s", e.Status)
 	if colours {
-		status = statusStyle(e.Status).Apply(status)
+		status = console.StatusStyle(e.Status).Apply(status)
 	}
 	line := e.Time.Local().Format(time.TimeOnly) + " " + status + " "
 	if e.Kind == wire.KindWorkflow {
@@ -159,12 +160,12 @@ A new webhook gets a secret, which the command prints once. With it, your server
 the cluster, as https://www.standardwebhooks.com describes.`,
 		Example: `  pytasks webhook set pager https://example.org/pytasks --status FAILURE
   pytasks webhook set billing https://example.org/billing --type 'billing.*'`,
-		Args: Exactly("NAME", "URL"),
+		Args: console.Exactly("NAME", "URL"),
 	})
 	eventFlags(cmd, &hook.Filter)
 	cmd.Flags().StringVar(&hook.Secret, "secret", "", "your own secret: whsec_, and 24 to 64 bytes as Base64")
 	cmd.Flags().BoolVar(&hook.NewSecret, "new-secret", false, "replace the secret of the webhook")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		hook.URL = args[1]
 		v, raw, err := api.SetWebhook(ctx, args[0], &hook)
 		switch {
@@ -183,7 +184,7 @@ the cluster, as https://www.standardwebhooks.com describes.`,
 }
 
 func (c *CLI) webhookListCommand() *cobra.Command {
-	return c.watchable(listCommand(c, "List the webhooks, and whether they accept their events", (*client.Client).Webhooks,
+	return c.Watchable(listCommand(c, "List the webhooks, and whether they accept their events", (*client.Client).Webhooks,
 		[]string{"NAME", "STATE", "ACCEPTED", "WAITING", "EVENTS", "URL", "LAST ERROR"},
 		func(t *term.Table, w wire.Webhook) {
 			waiting := fmt.Sprint(w.Retrying + w.Queued)
@@ -222,9 +223,9 @@ func (c *CLI) webhookTestCommand() *cobra.Command {
 		Short: "Send a test message to a webhook",
 		Long: `Send a message of the type "test" to a webhook, and print its answer. If the webhook was disabled and
 accepts the message, it gets events again.`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		t, raw, err := api.TestWebhook(ctx, args[0])
 		if err != nil {
 			return err

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -43,7 +44,7 @@ func TestEventsCommand(t *testing.T) {
 			t.Errorf("request %d has the query %s, want %s", i+1, queries[i], want)
 		}
 	}
-	if code != ExitOK || !strings.Contains(out, "FAILURE   sim.a x1, attempt 3 on n2: ValueError: no such card\n") ||
+	if code != console.ExitOK || !strings.Contains(out, "FAILURE   sim.a x1, attempt 3 on n2: ValueError: no such card\n") ||
 		!strings.Contains(out, "SUCCESS   workflow nightly w1\n") {
 		t.Errorf("exit code %d, printed\n%s%s", code, out, errs)
 	}

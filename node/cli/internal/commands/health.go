@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 )
 
@@ -32,7 +33,7 @@ there is no curl. The command prints the response from /livez, or from /readyz w
 The exit code is 0 if the node is healthy, 1 if it is not, and 3 if it does not respond.`,
 		Example: `  pytasks node health
   pytasks node health --ready`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	}
 	cmd.Flags().StringVar(&addr, "addr", "", "node URL [$PYTASKS_HTTP] (default "+client.DefaultAddr+")")
 	cmd.Flags().BoolVar(&ready, "ready", false, "also check that there is a leader and enough disk space")
@@ -40,7 +41,7 @@ The exit code is 0 if the node is healthy, 1 if it is not, and 3 if it does not 
 		addr = cmp.Or(addr, ownURL(c.Getenv))
 		base, err := client.BaseURL(addr)
 		if err != nil {
-			return &UsageError{fmt.Errorf("--addr: %w", err)}
+			return &console.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 		}
 		path := "/livez"
 		if ready {
@@ -77,7 +78,7 @@ func (c *CLI) health(ctx context.Context, base, path string) error {
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+path, nil)
 	if err != nil {
-		return &UsageError{fmt.Errorf("--addr: %w", err)}
+		return &console.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
 	base = client.Redact(base) // for messages
 	// The certificate is for the node's public name, not for 127.0.0.1. The request contains

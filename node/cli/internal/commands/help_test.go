@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/docs"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -25,13 +26,13 @@ func TestShortHelpNames(t *testing.T) {
 }
 
 func TestHelpForAgents(t *testing.T) {
-	if code, out, errs := runCLI(t, nil, "help", "agents"); code != ExitOK || out != docs.Agents || errs != "" {
+	if code, out, errs := runCLI(t, nil, "help", "agents"); code != console.ExitOK || out != docs.Agents || errs != "" {
 		t.Errorf("got %d, %q, %q, want the page", code, out, errs)
 	}
 	if words := len(strings.Fields(docs.Agents)); words == 0 || words > 1500 {
 		t.Errorf("the page has %d words, want at most 1500", words)
 	}
-	wantIn(t, execute(t, ExitOK, "--help"), "help agents")
+	wantIn(t, execute(t, console.ExitOK, "--help"), "help agents")
 }
 
 // TestOlderCommandNames: an older name sends the same requests and prints the same as the current one.

@@ -2,8 +2,6 @@ package commands
 
 import (
 	"context"
-	"errors"
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -12,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/taskpacks/ids"
 )
@@ -30,8 +29,8 @@ type idFunc func(ctx context.Context, api *client.Client, id string) error
 
 // WithID returns the RunE of a command whose first argument is what find turns into an id: FindTask or
 // resolveWorkflow.
-func (c *CLI) WithID(find func(context.Context, *client.Client, string) (string, error), run idFunc) runFunc {
-	return c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+func (c *CLI) WithID(find func(context.Context, *client.Client, string) (string, error), run idFunc) console.RunFunc {
+	return c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		id, err := find(ctx, api, args[0])
 		if err != nil {
 			return err
@@ -42,7 +41,7 @@ func (c *CLI) WithID(find func(context.Context, *client.Client, string) (string,
 
 // withTask completes a command whose argument is the id of a task.
 func (c *CLI) withTask(cmd *cobra.Command, run idFunc) *cobra.Command {
-	cmd.Args, cmd.RunE = Exactly("ID"), c.WithID(FindTask, run)
+	cmd.Args, cmd.RunE = console.Exactly("ID"), c.WithID(FindTask, run)
 	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
@@ -50,18 +49,18 @@ func (c *CLI) withTask(cmd *cobra.Command, run idFunc) *cobra.Command {
 // 01a282cb, or text if there is none.
 func FindTask(ctx context.Context, api *client.Client, text string) (string, error) {
 	if text == "" || text == "." || text == ".." || strings.Contains(text, "/") { // it would change the path
-		return "", Usagef("%q is not the id of a task", text)
+		return "", console.Usagef("%q is not the id of a task", text)
 	}
 	if !shortID.MatchString(text) {
 		return text, nil
 	}
-	if _, err := api.Task(ctx, text, 0); !isNotFound(err) {
+	if _, err := api.Task(ctx, text, 0); !console.IsNotFound(err) {
 		return text, err
 	}
 	found := text
 	for query := (url.Values{"id": {text}, "limit": {"100"}}); ; {
 		tasks, next, err := api.List(ctx, query)
-		if isDenied(err) { // the caller may not list tasks, so the next request says that there is no such task
+		if console.IsDenied(err) { // the caller may not list tasks, so the next request says that there is no such task
 			return text, nil
 		}
 		if err != nil {
@@ -74,7 +73,7 @@ func FindTask(ctx context.Context, api *client.Client, text string) (string, err
 				continue
 			}
 			if found != text {
-				return "", Usagef("more than one task id starts with %s; write more characters", text)
+				return "", console.Usagef("more than one task id starts with %s; write more characters", text)
 			}
 			found = t.ID
 		}
@@ -102,17 +101,6 @@ func isGenerated(ctx context.Context, api *client.Client, t *client.Task) (bool,
 	}
 }
 
-func isNotFound(err error) bool {
-	refused, ok := errors.AsType[*client.APIError](err)
-	return ok && refused.Status == http.StatusNotFound
-}
-
-// isDenied reports whether a request has failed because of its token. Repeating it cannot help.
-func isDenied(err error) bool {
-	refused, ok := errors.AsType[*client.APIError](err)
-	return ok && (refused.Status == http.StatusUnauthorized || refused.Status == http.StatusForbidden)
-}
-
 // resolveWorkflow returns the id of a workflow. text is the id, the name of the workflow, or else the first
 // characters of the id. If several workflows have the name, it returns the newest one.
 func resolveWorkflow(ctx context.Context, api *client.Client, text string) (string, error) {
@@ -131,9 +119,9 @@ func resolveWorkflow(ctx context.Context, api *client.Client, text string) (stri
 	case err != nil:
 		return "", err
 	case len(found) == 0:
-		return "", Usagef("there is no workflow with the id or the name %s; see `pytasks workflow ls`", text)
+		return "", console.Usagef("there is no workflow with the id or the name %s; see `pytasks workflow ls`", text)
 	case len(found) > 1:
-		return "", Usagef("more than one workflow id starts with %s; write more characters", text)
+		return "", console.Usagef("more than one workflow id starts with %s; write more characters", text)
 	}
 	return found[0].ID, nil
 }

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/node/cli/internal/console"
 )
 
 func savedFile(t *testing.T, name, content string) string {
@@ -78,7 +80,7 @@ func TestPasswordFiles(t *testing.T) {
 		"K\xf6ln":                        nil,
 	} {
 		for _, file := range []string{"-", savedFile(t, "password", content)} {
-			got, err := (&CLI{In: strings.NewReader(content)}).passwords(file)
+			got, err := (&CLI{Console: console.Console{In: strings.NewReader(content)}}).passwords(file)
 			if !slices.Equal(got, want) || (err == nil) != (want != nil) {
 				t.Errorf("%q in %s: got %q, %v, want %q", content, file, got, err, want)
 			}
@@ -90,7 +92,7 @@ func TestVariablesFromWindows(t *testing.T) {
 	existing := savedFile(t, "data\r", "")
 	for value, want := range map[string]string{"debug\r": "debug", existing: existing} {
 		t.Setenv("PYTASKS_NAME", value)
-		if got := getenv("PYTASKS_NAME"); got != want {
+		if got := console.New().Getenv("PYTASKS_NAME"); got != want {
 			t.Errorf("%q: got %q, want %q", value, got, want)
 		}
 	}
@@ -126,7 +128,7 @@ func TestFlagsAreSentForOlderNodes(t *testing.T) {
 		{flag: "max-attempts", text: "010", want: "10"},
 		{flag: "deadline", text: "17:00:00", problem: "add the date"},
 	} {
-		run, _, err := (&CLI{Getenv: os.Getenv}).root().Find([]string{"run"})
+		run, _, err := (&CLI{Console: console.Console{Getenv: os.Getenv}}).root().Find([]string{"run"})
 		if err != nil {
 			t.Fatal(err)
 		}

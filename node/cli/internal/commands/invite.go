@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/invitetext"
@@ -34,7 +35,7 @@ nodes must be able to connect to it.`,
 		Example: `  pytasks invite
   pytasks invite --temporary
   pytasks invite --temporary --uses 20 --expires 7d --user ann`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	flags := cmd.Flags()
 	flags.BoolVar(&wanted.Temporary, "temporary", false, "the machine only runs tasks, and never gets the cluster's secret")
@@ -42,9 +43,9 @@ nodes must be able to connect to it.`,
 	flags.IntVar(wanted.MaxUses, "uses", 1, "how many machines can join with it; 0 means any number")
 	flags.StringSliceVar(&wanted.Users, "user", nil, "run only the tasks of these users; needs --temporary")
 	flags.StringSliceVar(&wanted.Packs, "pack", nil, "run only the tasks of these packs; needs --temporary")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if flags.Changed("user") && len(wanted.Users) == 0 || flags.Changed("pack") && len(wanted.Packs) == 0 {
-			return Usagef("--user or --pack is empty; leave it out to let the machine run all tasks")
+			return console.Usagef("--user or --pack is empty; leave it out to let the machine run all tasks")
 		}
 		if flags.Changed("expires") {
 			wanted.Expires, _ = json.Marshal(expires) // cannot fail for a string
@@ -98,8 +99,8 @@ func (c *CLI) inviteListCommand() *cobra.Command {
 }
 
 func (c *CLI) inviteRemoveCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "rm ID", Short: "Revoke an invitation", Args: Exactly("ID")})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := c.ClientFlags(&cobra.Command{Use: "rm ID", Short: "Revoke an invitation", Args: console.Exactly("ID")})
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.RevokeInvitation(ctx, args[0]); err != nil {
 			return err
 		}

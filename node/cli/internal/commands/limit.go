@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks/forms"
@@ -43,23 +44,23 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				if _, err := strconv.Atoi(args[1]); err == nil {
-					return Usagef("write --running %s", args[1])
+					return console.Usagef("write --running %s", args[1])
 				}
 			}
-			return Exactly("TYPE")(cmd, args)
+			return console.Exactly("TYPE")(cmd, args)
 		},
 	})
 	cmd.Flags().StringVar(&running, "running", "", "how many of the tasks run at once, or none for any number")
 	cmd.Flags().StringVar(&rate, "rate", "",
 		"how many of the tasks start in a period, such as 100/m, or none for any number")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		change := map[string]any{}
 		if running == "none" {
 			change["running"] = nil
 		} else if running != "" {
 			n, err := strconv.Atoi(running)
 			if err != nil || n < 1 {
-				return Usagef("--running must be 1 or more, or none; to pause the type, run `pytasks limit pause %s`", args[0])
+				return console.Usagef("--running must be 1 or more, or none; to pause the type, run `pytasks limit pause %s`", args[0])
 			}
 			change["running"] = n
 		}
@@ -69,7 +70,7 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 			change["rate"] = forms.PortableRate(rate)
 		}
 		if len(change) == 0 {
-			return Usagef("%s needs --running or --rate", cmd.CommandPath())
+			return console.Usagef("%s needs --running or --rate", cmd.CommandPath())
 		}
 		return c.changeLimit(ctx, api, args[0], change)
 	})
@@ -78,8 +79,8 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 
 // limitChangeCommand returns a command that makes the same change to any limit.
 func (c *CLI) limitChangeCommand(use, short string, change map[string]any) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: Exactly("TYPE")})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: console.Exactly("TYPE")})
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		return c.changeLimit(ctx, api, args[0], change)
 	})
 	return c.CompleteFirst(cmd, completeTypes)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -40,11 +41,11 @@ func TestLimitCommands(t *testing.T) {
 	} {
 		args := append([]string{"limit"}, append(strings.Fields(tt.args), "--addr", url)...)
 		code, out, errs := runCLI(t, nil, args...)
-		if code != ExitOK || sent != tt.sent || !strings.Contains(out+errs, tt.out) || tt.out == "" && out+errs != "" {
+		if code != console.ExitOK || sent != tt.sent || !strings.Contains(out+errs, tt.out) || tt.out == "" && out+errs != "" {
 			t.Errorf("%s: exit code %d, sent %s, printed\n%s%s\nwant %s and\n%s", tt.args, code, sent, out, errs, tt.sent, tt.out)
 		}
 	}
-	wantIn(t, execute(t, ExitUsage, "limit", "set", "a.b", "--running", "0", "--addr", url), "run `pytasks limit pause a.b`")
-	wantIn(t, execute(t, ExitUsage, "limit", "set", "a.b", "3", "--addr", url), "write --running 3")
-	wantIn(t, execute(t, ExitUsage, "limit", "set", "a.b", "--addr", url), "needs --running or --rate")
+	wantIn(t, execute(t, console.ExitUsage, "limit", "set", "a.b", "--running", "0", "--addr", url), "run `pytasks limit pause a.b`")
+	wantIn(t, execute(t, console.ExitUsage, "limit", "set", "a.b", "3", "--addr", url), "write --running 3")
+	wantIn(t, execute(t, console.ExitUsage, "limit", "set", "a.b", "--addr", url), "needs --running or --rate")
 }

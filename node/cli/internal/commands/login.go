@@ -16,38 +16,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/internal/remembered"
 )
 
-// announce says which cluster a command uses, unless that is the default address or one that the user has typed.
-func (c *CLI) announce(api *client.Client) {
-	api.OnClearText = c.Warn
-	if cluster := api.Remembered(); cluster != nil {
-		fmt.Fprintf(c.Err, "Using the cluster %s.\n", cluster.Name)
-	} else if _, dev, _ := remembered.Choose(c.Getenv, client.LocalTokenDir(c.Getenv)); dev != "" && len(c.addrs()) == 0 {
-		fmt.Fprintf(c.Err, "Using `pytasks dev` while it runs; for the cluster %s, set %s=%[1]s.\n",
-			c.Store().CurrentName(), remembered.Variable)
-	}
-}
-
-// pageHint returns where to see a page of the dashboard. A browser does not trust a remembered cluster, and may not
-// reach it.
-func (c *CLI) pageHint(link string) string {
-	if _, page, ok := strings.Cut(link, "/#"); ok && c.api != nil && c.api.Remembered() != nil {
-		return "`pytasks dashboard " + page + "`"
-	}
-	return link
-}
-
-// Store returns the clusters that this machine remembers.
-func (c *CLI) Store() remembered.Store { return remembered.StoreOf(c.Getenv) }
-
 func (c *CLI) clusterListCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the clusters that this machine remembers", Args: Exactly()}
+	cmd := &cobra.Command{Use: "ls", Short: "List the clusters that this machine remembers", Args: console.Exactly()}
 	cmd.RunE = func(*cobra.Command, []string) error {
 		current := map[string]string{cmp.Or(c.Getenv(remembered.Variable), c.Store().CurrentName()): "yes"}
-		table := c.table("NAME", "CURRENT", "USER", "NODES")
+		table := c.Table("NAME", "CURRENT", "USER", "NODES")
 		for _, name := range c.Store().Names() {
 			if cluster, err := c.Store().Load(name); err != nil {
 				c.Warn(err.Error())
@@ -62,7 +40,7 @@ func (c *CLI) clusterListCommand() *cobra.Command {
 
 func (c *CLI) clusterUseCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "use NAME", Short: "Choose the current cluster, or none", Args: Exactly("NAME"),
+		Use: "use NAME", Short: "Choose the current cluster, or none", Args: console.Exactly("NAME"),
 		Example: `  pytasks cluster use lab`,
 		RunE:    func(_ *cobra.Command, args []string) error { return c.Store().Use(args[0]) },
 	}
@@ -70,7 +48,7 @@ func (c *CLI) clusterUseCommand() *cobra.Command {
 
 func (c *CLI) clusterForgetCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "forget NAME", Short: "Delete a cluster's addresses and key from this machine", Args: Exactly("NAME"),
+		Use: "forget NAME", Short: "Delete a cluster's addresses and key from this machine", Args: console.Exactly("NAME"),
 		Example: `  pytasks cluster forget lab`,
 		RunE:    func(_ *cobra.Command, args []string) error { return c.Store().Forget(args[0]) },
 	}
@@ -110,12 +88,12 @@ The user may run any task and their own scripts, and see all tasks. For other ri
 use --again. That also helps with a second machine; the user's earlier line then stops working.`,
 		Example: `  pytasks user invite bob
   pytasks user invite bob --again`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	again := cmd.Flags().Bool("again", false, "print a line for a user who exists")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) (err error) {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) (err error) {
 		if api.Remembered() == nil {
-			return Usagef("this needs a cluster from `pytasks up`; for others, use `pytasks user add` and `pytasks apikey add`")
+			return console.Usagef("this needs a cluster from `pytasks up`; for others, use `pytasks user add` and `pytasks apikey add`")
 		}
 		line, user := forOtherUser(api.Remembered(), ""), args[0]
 		if *again {
@@ -128,7 +106,7 @@ use --again. That also helps with a second machine; the user's earlier line then
 		}
 		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == "conflict" {
 			return fmt.Errorf("the user %s exists; to let a machine log in as that user, add --again", user)
-		} else if err != nil && !isNotFound(err) {
+		} else if err != nil && !console.IsNotFound(err) {
 			return err
 		}
 		key, _, err := api.AddAPIKey(ctx,
@@ -152,7 +130,7 @@ func (c *CLI) loginCommand() *cobra.Command {
 		Long: `Log in with a line from "pytasks user invite". This machine gets an API key of its own, and your commands and
 programs use the cluster from now on. If only SSH reaches the nodes, you need an account on one of their machines.`,
 		Example: `  pytasks login ptl1_... --ssh-user bob`,
-		Args:    Exactly("LINE"),
+		Args:    console.Exactly("LINE"),
 	}
 	name := cmd.Flags().String("name", "", "name of the cluster on this machine (default: the one in the line)")
 	sshUser := cmd.Flags().String("ssh-user", "", "your account on the machines (default: as ssh chooses)")
@@ -160,14 +138,14 @@ programs use the cluster from now on. If only SSH reaches the nodes, you need an
 		var line remembered.Cluster
 		text, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(args[0], loginPrefix))
 		if strings.HasPrefix(args[0], "pti1_") {
-			return Usagef("this is an invitation for a machine; pass it to `pytasks start --join`")
+			return console.Usagef("this is an invitation for a machine; pass it to `pytasks start --join`")
 		} else if err != nil || json.Unmarshal(text, &line) != nil {
-			return Usagef("the line is incomplete or damaged; copy all that `pytasks user invite` has printed")
+			return console.Usagef("the line is incomplete or damaged; copy all that `pytasks user invite` has printed")
 		}
 		cluster := forOtherUser(&line, *sshUser)
 		cluster.Name, cluster.User = cmp.Or(*name, line.Name), line.User
 		if err := cluster.Check(); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
 		return c.logIn(cmd.Context(), cluster, line.Key)
 	}
@@ -212,12 +190,12 @@ func (c *CLI) ClusterEnv(ctx context.Context, api *client.Client) []string {
 	if api.Remembered() != nil {
 		return nil
 	}
-	addrs := c.addrs() // unlike api.Addrs, they include the logins for proxies
+	addrs := c.Addrs() // unlike api.Addrs, they include the logins for proxies
 	if len(addrs) == 0 {
 		addrs = api.Addrs
 	}
 	env := []string{"PYTASKS_ADDR=" + strings.Join(addrs, ","), "PYTASKS_TOKEN=" + api.TokenFor(ctx, api.Addrs[0])}
-	if ca := cmp.Or(c.ca, c.Getenv("PYTASKS_CA")); ca != "" {
+	if ca := cmp.Or(c.CA, c.Getenv("PYTASKS_CA")); ca != "" {
 		if absolute, err := filepath.Abs(ca); err == nil {
 			ca = absolute
 		}

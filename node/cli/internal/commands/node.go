@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/options"
@@ -52,10 +53,10 @@ data directory to rejoin.
 An invited node needs no --force. Its access ends at once, whether it runs or not, and the invitation
 that it came with is revoked.`,
 		Example: `  pytasks node rm n3`,
-		Args:    Exactly("NAME"),
+		Args:    console.Exactly("NAME"),
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "remove and stop the node even if it is running")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		report, err := api.RemoveNodeWithReport(ctx, args[0], force)
 		if err != nil {
 			return err
@@ -86,7 +87,7 @@ does not count as an attempt. Go code that ignores its context cannot be stopped
 the node until the code returns or the node stops, so that it never runs twice.`,
 		Example: `  pytasks node drain n2      # then stop, upgrade and start n2
   pytasks node resume n2`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	options.DurationVar(cmd.Flags(), &timeout, "timeout",
 		"time for running tasks to finish (default: the node's --drain-timeout)")
@@ -96,9 +97,9 @@ the node until the code returns or the node stops, so that it never runs twice.`
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := args[0]
 		if cmd.Flags().Changed("timeout") && timeout < 0 {
-			return Usagef("--timeout must not be negative")
+			return console.Usagef("--timeout must not be negative")
 		}
-		api, err := c.client()
+		api, err := c.Client()
 		if err != nil {
 			return err
 		}
@@ -138,7 +139,7 @@ func (c *CLI) awaitDrained(ctx context.Context, api *client.Client, name string)
 		case !n.UntilResumed && printed >= 0:
 			return fmt.Errorf("%s was resumed by another command", name)
 		case n.UntilResumed && n.Running != printed:
-			fmt.Fprintf(c.Err, "waiting for %s on %s%s\n", Plural(n.Running, "task"), name, c.runningTasks(ctx, api, n))
+			fmt.Fprintf(c.Err, "waiting for %s on %s%s\n", console.Plural(n.Running, "task"), name, c.runningTasks(ctx, api, n))
 			printed = n.Running
 		}
 		if err := client.Pause(ctx, drainPause); err != nil {
@@ -174,9 +175,9 @@ func (c *CLI) nodeResumeCommand() *cobra.Command {
 		Use:     "resume NAME",
 		Short:   "Start giving tasks to a drained node again",
 		Example: `  pytasks node resume n2`,
-		Args:    Exactly("NAME"),
+		Args:    console.Exactly("NAME"),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.ResumeNode(ctx, args[0]); err != nil {
 			return err
 		}
@@ -231,7 +232,7 @@ These labels override the node's --label flag, even after a restart, until you r
   pytasks call test.main.add x=1 y=2 --where zone=eu`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 || len(args) == 1 && !forget {
-				return Usagef("%s needs the name of a node and labels such as zone=eu", cmd.CommandPath())
+				return console.Usagef("%s needs the name of a node and labels such as zone=eu", cmd.CommandPath())
 			}
 			return nil
 		},
@@ -244,17 +245,17 @@ These labels override the node's --label flag, even after a restart, until you r
 			if !set {
 				var remove bool
 				if key, remove = strings.CutSuffix(text, "-"); !remove {
-					return Usagef("%q is not a label; write KEY=VALUE, or KEY- to remove a label", text)
+					return console.Usagef("%q is not a label; write KEY=VALUE, or KEY- to remove a label", text)
 				}
 			}
 			if !forms.ValidLabel(key) || set && !forms.ValidLabel(value) {
-				return Usagef("%q is not a valid label; key and value must have 1 to 63 characters of A-Z a-z 0-9 . _ / -", text)
+				return console.Usagef("%q is not a valid label; key and value must have 1 to 63 characters of A-Z a-z 0-9 . _ / -", text)
 			}
 			if labels[key] = nil; set {
 				labels[key] = &value
 			}
 		}
-		api, err := c.client()
+		api, err := c.Client()
 		if err != nil {
 			return err
 		}
@@ -280,14 +281,14 @@ those with problems, then those that hold the log. In a pipe, the list is always
 		Example: `  pytasks node ls
   pytasks node ls --status failed,left
   pytasks node ls --role temporary --label zone=eu`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	cmd.Flags().StringSliceVar(&filter.statuses, "status", nil, "only nodes with one of these: "+nodeStatuses)
 	cmd.Flags().StringSliceVar(&filter.roles, "role", nil, "only nodes with one of these: "+nodeRoles)
 	cmd.Flags().StringSliceVar(&filter.labels, "label", nil, "only nodes with all these labels: KEY=VALUE[,...]")
 	cmd.Flags().BoolVar(&all, "all", false, "list every node of a large cluster")
 	cmd.PreRunE = func(*cobra.Command, []string) error { return filter.check() }
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		view, err := api.Cluster(ctx)
 		switch {
 		case err != nil:
@@ -299,7 +300,7 @@ those with problems, then those that hold the log. In a pipe, the list is always
 		}
 		return c.listNodes(view, &filter, all)
 	})
-	return c.watchable(cmd)
+	return c.Watchable(cmd)
 }
 
 func (c *CLI) listNodes(view *client.Cluster, filter *nodeFilter, all bool) error {
@@ -330,7 +331,7 @@ func (c *CLI) printNodes(view *client.Cluster, nodes []client.Member) error {
 		}
 		return []string{text}
 	}
-	table := c.table(slices.Concat(
+	table := c.Table(slices.Concat(
 		[]string{"NAME", "ROLE", "STATUS", "TASKS", "CPUS", "MEMORY"},
 		gpus("GPUS"),
 		[]string{"HTTP", "VERSION", "LABELS"})...)
@@ -351,7 +352,7 @@ func (c *CLI) printNodes(view *client.Cluster, nodes []client.Member) error {
 			[]string{n.Name, roleOf(view, &n) + roleSuffix(&n), status, strconv.Itoa(n.Running), cpus, memory},
 			gpus(cards),
 			[]string{n.HTTP, n.Version, forms.FormatWhere(n.Labels)})...)
-		table.Mark(2, statusStyle(status))
+		table.Mark(2, console.StatusStyle(status))
 	}
 	return table.Flush()
 }
@@ -391,17 +392,17 @@ func (f *nodeFilter) isEmpty() bool { return len(f.statuses)+len(f.roles)+len(f.
 func (f *nodeFilter) check() error {
 	for _, status := range f.statuses {
 		if !slices.Contains(strings.Split(nodeStatuses, ", "), status) {
-			return Usagef("--status %q: use any of %s", status, nodeStatuses)
+			return console.Usagef("--status %q: use any of %s", status, nodeStatuses)
 		}
 	}
 	for _, role := range f.roles {
 		if !slices.Contains(strings.Split(nodeRoles, ", "), role) {
-			return Usagef("--role %q: use any of %s", role, nodeRoles)
+			return console.Usagef("--role %q: use any of %s", role, nodeRoles)
 		}
 	}
 	for _, label := range f.labels {
 		if key, value, _ := strings.Cut(label, "="); !forms.ValidLabel(key) || !forms.ValidLabel(value) {
-			return Usagef("--label %q: write KEY=VALUE, such as zone=eu", label)
+			return console.Usagef("--label %q: write KEY=VALUE, such as zone=eu", label)
 		}
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/client/clienttest"
 )
@@ -57,7 +58,7 @@ func TestNodeListFilters(t *testing.T) {
 		}
 	}
 	for _, flag := range []string{"--status", "--role", "--label"} {
-		if code, _, errs := runCLI(t, nil, "node", "ls", "--addr", url, flag, "x"); code != ExitUsage || !strings.Contains(errs, flag) {
+		if code, _, errs := runCLI(t, nil, "node", "ls", "--addr", url, flag, "x"); code != console.ExitUsage || !strings.Contains(errs, flag) {
 			t.Errorf("%s x: got %d, %q; want an error about the flag", flag, code, errs)
 		}
 	}
@@ -79,8 +80,8 @@ func TestHundredNodesFitAScreen(t *testing.T) {
 	_, out, _ = runCLI(t, nil, "pack", "show", "p", "--addr", url)
 	check("pack show", out, "n92", "n00, n01, n02 and 96 more")
 
-	c := &CLI{Out: io.Discard, Err: io.Discard, addr: url, refresh: time.Millisecond, Getenv: func(string) string { return "" }}
-	api, err := c.client()
+	c := &CLI{Console: console.Console{Out: io.Discard, Err: io.Discard, Addr: url, Refresh: time.Millisecond, Getenv: func(string) string { return "" }}}
+	api, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
 	}

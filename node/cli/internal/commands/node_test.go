@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/client/clienttest"
 )
@@ -31,14 +32,14 @@ func TestHealth(t *testing.T) {
 		code int
 		says string
 	}{
-		"alive, as the node listens": {everywhere, nil, ExitOK, "ok"},
-		"alive, without a host":      {map[string]string{"PYTASKS_HTTP": ":" + port}, nil, ExitOK, "ok"},
-		"not ready":                  {everywhere, []string{"--ready"}, ExitFailed, "no leader is known"},
-		"a given address wins":       {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(clienttest.DeadAddr(t), "http://")}, []string{"--addr", plain.URL}, ExitOK, "ok"},
-		"with a certificate":         {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(safe.URL, "https://"), "PYTASKS_HTTP_TLS_CERT": "cert.pem"}, nil, ExitOK, "ok"},
-		"nobody there":               {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(clienttest.DeadAddr(t), "http://")}, nil, ExitUnreachable, "cannot reach"},
-		"no address":                 {map[string]string{"PYTASKS_HTTP": "no port"}, nil, ExitUsage, "--addr"},
-		"an extra argument":          {everywhere, []string{"more"}, ExitUsage, "takes no arguments"},
+		"alive, as the node listens": {everywhere, nil, console.ExitOK, "ok"},
+		"alive, without a host":      {map[string]string{"PYTASKS_HTTP": ":" + port}, nil, console.ExitOK, "ok"},
+		"not ready":                  {everywhere, []string{"--ready"}, console.ExitFailed, "no leader is known"},
+		"a given address wins":       {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(clienttest.DeadAddr(t), "http://")}, []string{"--addr", plain.URL}, console.ExitOK, "ok"},
+		"with a certificate":         {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(safe.URL, "https://"), "PYTASKS_HTTP_TLS_CERT": "cert.pem"}, nil, console.ExitOK, "ok"},
+		"nobody there":               {map[string]string{"PYTASKS_HTTP": strings.TrimPrefix(clienttest.DeadAddr(t), "http://")}, nil, console.ExitUnreachable, "cannot reach"},
+		"no address":                 {map[string]string{"PYTASKS_HTTP": "no port"}, nil, console.ExitUsage, "--addr"},
+		"an extra argument":          {everywhere, []string{"more"}, console.ExitUsage, "takes no arguments"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, errs := runCLI(t, c.env, append([]string{"node", "health"}, c.args...)...)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
@@ -34,7 +35,7 @@ func (c *CLI) packInitCommand() *cobra.Command {
 		Example: `  pytasks pack init hello
   pytasks pack test hello
   pytasks pack install hello`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	}
 	cmd.Flags().StringVar(&kind, "kind", kind, "how the tasks run: python, command or wasm")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -63,7 +64,7 @@ func (c *CLI) packInitCommand() *cobra.Command {
 }
 
 func (c *CLI) packListCommand() *cobra.Command {
-	return c.watchable(listCommand(c, "List the packs", (*client.Client).Packs,
+	return c.Watchable(listCommand(c, "List the packs", (*client.Client).Packs,
 		[]string{"NAME", "RELEASE", "KIND", "TASKS", "READY", "DESCRIPTION"},
 		func(t *term.Table, p wire.Pack) {
 			ready := 0
@@ -89,14 +90,14 @@ func (c *CLI) packShowCommand() *cobra.Command {
 		Use:     "show NAME",
 		Short:   "Show the tasks, releases and nodes of a pack",
 		Example: `  pytasks pack show hello`,
-		Args:    Exactly("NAME"),
+		Args:    console.Exactly("NAME"),
 	})
 	cmd.RunE = showRun(c, (*client.Client).Pack, c.showPack)
 	return c.CompleteFirst(cmd, completePacks)
 }
 
 func (c *CLI) showPack(p *wire.Pack) error {
-	table := c.table()
+	table := c.Table()
 	table.Row("name", p.Name)
 	table.Row("version", p.Version)
 	if p.Application {
@@ -121,7 +122,7 @@ func (c *CLI) showPack(p *wire.Pack) error {
 	}
 	for _, n := range mergePackNodes(p.Nodes) {
 		table.Row("node", n.Name, n.Status+" "+n.Error+n.Warning)
-		table.Mark(2, statusStyle(n.Status))
+		table.Mark(2, console.StatusStyle(n.Status))
 	}
 	for _, r := range p.Releases {
 		current := ""
@@ -129,7 +130,7 @@ func (c *CLI) showPack(p *wire.Pack) error {
 			current = ", current"
 		}
 		table.Row("release", r.Release, fmt.Sprintf("installed %s, %s%s",
-			r.InstalledAt.Local().Format(time.DateTime), Plural(r.Unfinished, "unfinished task"), current))
+			r.InstalledAt.Local().Format(time.DateTime), console.Plural(r.Unfinished, "unfinished task"), current))
 	}
 	return table.Flush()
 }
@@ -143,10 +144,10 @@ func (c *CLI) packRollbackCommand() *cobra.Command {
 affects new tasks. Unfinished tasks stay on the release that they were queued for.`,
 		Example: `  pytasks pack rollback hello
   pytasks pack rollback hello --release 0.1+5891b5b5`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&release, "release", "", "release to go back to; \"pytasks pack show\" lists them")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		p, err := api.UsePack(ctx, args[0], release)
 		if err != nil {
 			return err
@@ -163,16 +164,16 @@ func (c *CLI) packRemoveCommand() *cobra.Command {
 		Use:     "rm NAME",
 		Short:   "Remove a pack from all nodes",
 		Example: `  pytasks pack rm hello`,
-		Args:    Exactly("NAME"),
+		Args:    console.Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&release, "release", "", "remove only this release")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the pack even if it has unfinished tasks, which then fail")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.RemovePack(ctx, args[0], release, force); err != nil {
 			return err
 		}
 		if rest, _, err := api.Pack(ctx, args[0]); err == nil && release == "" && len(rest.Releases) > 0 {
-			c.PrintWarnings([]string{"kept " + Plural(len(rest.Releases), "release") + " that other users have sent or run"})
+			c.PrintWarnings([]string{"kept " + console.Plural(len(rest.Releases), "release") + " that other users have sent or run"})
 		}
 		return c.PrintEither(map[string]string{"removed": args[0]},
 			"removed %s\n", strings.TrimSpace(args[0]+" "+release))

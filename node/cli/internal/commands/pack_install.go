@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
@@ -27,7 +28,6 @@ import (
 	"pytasks/taskpacks/application"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/fetch"
-	pythonclient "pytasks/taskpacks/python/client"
 )
 
 // scriptPackVersion is the version of packs that consist of a script.
@@ -58,19 +58,19 @@ release becomes current first.`,
   pytasks pack install nightly.py
   pytasks pack install . --celery shop.celery:app
   pytasks pack install https://example.com/hello.zip --sha256 5891b5b5...`,
-		Args: Exactly("DIR, FILE.py, ZIP, TAR.GZ, URL or NAME"),
+		Args: console.Exactly("DIR, FILE.py, ZIP, TAR.GZ, URL or NAME"),
 	})
 	cmd.Flags().StringVar(&sum, "sha256", "", "install only if the archive has this SHA-256")
 	cmd.Flags().StringVar(&name, "name", "", "install the pack under this name")
 	app := ApplicationFlags(cmd)
 	c.environmentFlag(cmd)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		api.RetryFor = max(api.RetryFor, 30*time.Second)
-		b := c.progressBar("installing " + client.Redact(args[0]))
+		b := c.ProgressBar("installing " + client.Redact(args[0]))
 		defer b.Close()
 		info, missing := os.Stat(args[0])
 		if c.environment == localenv.Local && (missing != nil || !info.IsDir() && !isScript(args[0])) {
-			return Usagef("--environment local needs a folder or a script, and %s is neither", client.Redact(args[0]))
+			return console.Usagef("--environment local needs a folder or a script, and %s is neither", client.Redact(args[0]))
 		}
 		app.Environment = c.environment
 		p, err := c.installApplication(ctx, api, args[0], name, sum, app, b)
@@ -112,7 +112,7 @@ func (c *CLI) install(
 		return api.InstallFrom(ctx, client.PackSource{URL: source, Name: name, SHA256: sum})
 	case errors.Is(err, fs.ErrNotExist) && !strings.ContainsAny(source, `/\.`):
 		if name != "" {
-			return nil, Usagef("--name cannot rename a pack from an index")
+			return nil, console.Usagef("--name cannot rename a pack from an index")
 		}
 		p, err := api.InstallFrom(ctx, client.PackSource{Name: source, SHA256: sum})
 		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Status == http.StatusUnprocessableEntity {
@@ -125,7 +125,7 @@ func (c *CLI) install(
 	case err != nil:
 		return nil, err
 	}
-	query := queryOf(map[string]string{"name": name, "sha256": sum})
+	query := console.QueryOf(map[string]string{"name": name, "sha256": sum})
 	if isScript(source) && !info.IsDir() {
 		s, err := readScript(ctx, source, scriptPackVersion)
 		if err != nil {
@@ -158,7 +158,7 @@ func (c *CLI) install(
 		return c.installWithPackages(ctx, api, source, body.Bytes(), query, b)
 	}
 	if c.environment == localenv.Local {
-		return nil, Usagef("--environment local is for Python packs, and %s is a %s pack", source, m.Kind)
+		return nil, console.Usagef("--environment local is for Python packs, and %s is a %s pack", source, m.Kind)
 	}
 	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.Upload(source, body.Len()))
 }
@@ -184,7 +184,7 @@ func (c *CLI) addPackages(
 	return localenv.Add(ctx, archive, localenv.Options{
 		Source: source, Asked: c.environment, IsDefault: api.Remembered() != nil, NeedsPython: needsPython,
 		Config: userpython.Config{
-			WriteClient: WriteClient, Forward: api.Forward, Bar: b,
+			Forward: api.Forward, Bar: b,
 			Say: func(line string) { fmt.Fprintln(b.Above(c.Err), term.Printable(line)) },
 		},
 	})
@@ -259,7 +259,7 @@ func archiveType(body []byte) string {
 // awaitNodes waits until all nodes can run a pack, or have failed. It writes a line to w for each
 // of them, or for many with the same outcome.
 func (c *CLI) awaitNodes(ctx context.Context, api *client.Client, installed *wire.Pack, w io.Writer) error {
-	b := c.progressBar("waiting for the nodes")
+	b := c.ProgressBar("waiting for the nodes")
 	defer b.Close()
 	w = b.Above(w)
 	printed, silent, checked := map[string]bool{}, map[string]bool{}, time.Now()
@@ -271,7 +271,7 @@ func (c *CLI) awaitNodes(ctx context.Context, api *client.Client, installed *wir
 		if p.Release != installed.Release {
 			return nil // somebody installed another release
 		}
-		if time.Since(checked) > 2*c.interval() {
+		if time.Since(checked) > 2*c.Interval() {
 			silent, checked = silentNodes(ctx, api), time.Now()
 		}
 		done, waiting := splitPreparing(p.Nodes, silent)
@@ -379,21 +379,21 @@ func parseManager(args []string) (*managerOptions, error) {
 		switch flag {
 		case "-i", "--install":
 			if len(flagValues) == 0 {
-				return nil, Usagef("%s needs the names of packs", flag)
+				return nil, console.Usagef("%s needs the names of packs", flag)
 			}
 			o.packs = append(o.packs, flagValues...)
 		case "-pl", "--packagelist":
 			if len(flagValues) != 1 {
-				return nil, Usagef("%s needs the URL or file of an index", flag)
+				return nil, console.Usagef("%s needs the URL or file of an index", flag)
 			}
 			o.index = strings.TrimPrefix(flagValues[0], "file://")
 		case "-api", "--api", "-handler", "--handler":
 			if len(flagValues) != 1 {
-				return nil, Usagef("%s needs a folder", flag)
+				return nil, console.Usagef("%s needs a folder", flag)
 			}
 			o.ignored = append(o.ignored, flag)
 		default:
-			return nil, Usagef("unknown flag %q; use -i PACK... and -pl URL", flag)
+			return nil, console.Usagef("unknown flag %q; use -i PACK... and -pl URL", flag)
 		}
 	}
 	return o, nil
@@ -403,9 +403,9 @@ func parseManager(args []string) (*managerOptions, error) {
 func (c *CLI) installPacks(ctx context.Context, o *managerOptions) error {
 	packs := ReferencePacks(o.packs, c.Getenv(ReferencePacksEnv))
 	if len(packs) == 0 {
-		return Usagef("no packs to install; use -i PACK..., or set %s", ReferencePacksEnv)
+		return console.Usagef("no packs to install; use -i PACK..., or set %s", ReferencePacksEnv)
 	}
-	api, err := c.client()
+	api, err := c.Client()
 	if err != nil {
 		return err
 	}
@@ -457,7 +457,7 @@ func (c *CLI) installApplication(
 ) (*wire.Pack, error) {
 	if info, err := os.Stat(source); err != nil || !info.IsDir() {
 		if o.IsSet() {
-			return nil, Usagef("the flags for applications need a folder, and %s is none; an archive can have these "+
+			return nil, console.Usagef("the flags for applications need a folder, and %s is none; an archive can have these "+
 				"options under [tool.pytasks] in its pyproject.toml", client.Redact(source))
 		}
 		return nil, nil
@@ -474,7 +474,7 @@ func (c *CLI) installApplication(
 		fmt.Fprintln(b.Above(c.Err), "warning: "+term.Printable(text))
 	}
 	name = cmp.Or(name, packed.Name, taskpacks.NameOf(folderName(source)))
-	query := queryOf(map[string]string{"name": name, "sha256": sum})
+	query := console.QueryOf(map[string]string{"name": name, "sha256": sum})
 	return c.installWithPackages(ctx, api, source, body.Bytes(), query, b)
 }
 
@@ -508,15 +508,4 @@ func ReferencePacks(packs []string, env string) []string {
 		}
 	}
 	return packs
-}
-
-// WriteClient writes the package pytasks into a folder.
-func WriteClient(dir string) error {
-	for path, text := range pythonclient.Files() {
-		path = filepath.Join(dir, path)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, text, 0o600)); err != nil {
-			return fmt.Errorf("write the Python client: %w", err)
-		}
-	}
-	return nil
 }

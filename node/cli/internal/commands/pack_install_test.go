@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -38,7 +39,7 @@ func TestLacksPython(t *testing.T) {
 				answer := map[string]any{"/cluster": cluster, "/packs/p": pack}[r.URL.Path]
 				return answer != nil && json.NewEncoder(w).Encode(answer) == nil
 			}
-			api, err := (&CLI{Out: io.Discard, Err: io.Discard, addr: url, Getenv: func(string) string { return "" }}).client()
+			api, err := (&CLI{Console: console.Console{Out: io.Discard, Err: io.Discard, Addr: url, Getenv: func(string) string { return "" }}}).Client()
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -16,29 +16,24 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
-	"pytasks/node/internal/options"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/forms"
-	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
 func (c *CLI) runCommand() *cobra.Command {
-	var o taskOptions
+	var o console.TaskOptions
 	var wait, logs bool
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "call TYPE|SCRIPT.py[::TASK] [NAME=VALUE... | @FILE | -]",
@@ -64,7 +59,7 @@ and null. You can also write:
   pytasks call sim.py::simulate seed=3 --wait`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return Usagef("%s needs a task type, such as test.main.add", cmd.CommandPath())
+				return console.Usagef("%s needs a task type, such as test.main.add", cmd.CommandPath())
 			}
 			return nil
 		},
@@ -72,17 +67,17 @@ and null. You can also write:
 	flags := cmd.Flags()
 	flags.BoolVar(&wait, "wait", false, "wait for the result and print it")
 	flags.BoolVar(&logs, "logs", false, "with --wait, show what the task prints, on stderr")
-	o.flags(cmd, wire.InBody)
+	o.AddAll(cmd, wire.InBody)
 	c.environmentFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if logs && !wait {
-			return Usagef("--logs needs --wait; to see the log of a task later, run `pytasks task logs -f ID`")
+			return console.Usagef("--logs needs --wait; to see the log of a task later, run `pytasks task logs -f ID`")
 		}
-		task, err := o.submission(args[0])
+		task, err := o.Submission(args[0])
 		if err != nil {
 			return err
 		}
-		api, err := c.client()
+		api, err := c.Client()
 		if err != nil {
 			return err
 		}
@@ -94,14 +89,14 @@ and null. You can also write:
 		var schema json.RawMessage
 		if file, function, ok := scriptFile(args[0]); ok {
 			if task.Release != "" {
-				return Usagef("--release needs a task type of an installed pack, and %s is a file", file)
+				return console.Usagef("--release needs a task type of an installed pack, and %s is a file", file)
 			}
 			schema, err = c.runScript(cmd.Context(), api, task, file, function)
 			if schema == nil {
 				return err
 			}
 		} else if c.environment != "" {
-			return Usagef("--environment is for scripts; an installed pack has the packages that it was installed with")
+			return console.Usagef("--environment is for scripts; an installed pack has the packages that it was installed with")
 		} else {
 			schema, err = c.schemaOf(cmd.Context(), api, task.Type, task.Release)
 		}
@@ -142,7 +137,7 @@ func (c *CLI) readArgs(
 
 // uploadBar returns a context whose requests show in a bar how much they have sent. The caller must close the bar.
 func (c *CLI) uploadBar(ctx context.Context) (context.Context, *term.Bar) {
-	bar := c.progressBar("sending the task")
+	bar := c.ProgressBar("sending the task")
 	if bar == nil {
 		return ctx, nil
 	}
@@ -160,7 +155,7 @@ func (c *CLI) schemaOf(ctx context.Context, api *client.Client, taskType, releas
 		release = ""
 	}
 	p, err := api.Release(ctx, taskpacks.PackOf(taskType), release)
-	if err != nil && (!isNotFound(err) || release != "") {
+	if err != nil && (!console.IsNotFound(err) || release != "") {
 		return nil, err
 	}
 	if err == nil {
@@ -185,11 +180,11 @@ func (c *CLI) schemaOf(ctx context.Context, api *client.Client, taskType, releas
 		if _, exists := types[plain]; !exists {
 			plain = cmp.Or(typo.Closest(plain, names), plain)
 		}
-		return nil, Usagef("%s is how Celery calls a task; write `pytasks call %s`, and --delay to start it later",
+		return nil, console.Usagef("%s is how Celery calls a task; write `pytasks call %s`, and --delay to start it later",
 			taskType, plain)
 	}
 	hint := typo.Hint(taskType, names)
-	return nil, Usagef("there is no task type %q%s", taskType,
+	return nil, console.Usagef("there is no task type %q%s", taskType,
 		cmp.Or(hint, "; run `pytasks pack ls` and `pytasks pack show NAME` to find task types"))
 }
 
@@ -223,16 +218,6 @@ func failureOf(api *client.Client, t *client.Task) error {
 	return nil
 }
 
-// PrintWarnings prints the warnings in an answer.
-func (c *CLI) PrintWarnings(warnings []string) {
-	for _, text := range warnings {
-		c.Warn(text)
-	}
-}
-
-// Warn prints a warning on standard error.
-func (c *CLI) Warn(text string) { fmt.Fprintln(c.Err, "warning: "+term.Printable(text)) }
-
 // printResult prints the result of a finished task, if it has one. With --json, it prints the whole
 // task. The client must have read it after readExact.
 func (c *CLI) printResult(t *client.Task) error {
@@ -243,141 +228,6 @@ func (c *CLI) printResult(t *client.Task) error {
 		return c.printPlain(t)
 	}
 	return nil
-}
-
-// taskOptions are the flags of commands that submit a task. They come from wire.OptionTable.
-type taskOptions struct {
-	options []optionFlag
-	noCache bool
-}
-
-// optionFlag is the flag of one option.
-type optionFlag struct {
-	*wire.Option
-	flag  *pflag.Flag
-	value any // points to the variable of the flag
-}
-
-// flags adds a flag for each option that exists in a place.
-func (o *taskOptions) flags(cmd *cobra.Command, place wire.Place) {
-	for _, option := range wire.OptionsIn(wire.InFlag) {
-		if option.In&place != 0 {
-			value := addOptionFlag(cmd.Flags(), option)
-			o.options = append(o.options, optionFlag{option, cmd.Flags().Lookup(option.Flag()), value})
-		}
-	}
-	cmd.Flags().BoolVar(&o.noCache, "no-cache", false, "run the task even if there is a result of an equal call")
-}
-
-// addOptionFlag adds the flag of an option, and returns a pointer to its variable.
-func addOptionFlag(flags *pflag.FlagSet, o *wire.Option) any {
-	name, text := o.Flag(), new(string)
-	number, _ := strconv.ParseFloat(o.Default, 64) // only for the help text
-	switch o.Kind {
-	case wire.KindInt:
-		return flags.Int(name, int(number), o.Usage)
-	case wire.KindBool:
-		return flags.Bool(name, false, o.Usage)
-	case wire.KindCPU:
-		cpus := flags.Float64(name, number, o.Usage)
-		rewriteFlag(flags.Lookup(name), portableCPU)
-		return cpus
-	case wire.KindGPU:
-		return flags.Float64(name, number, o.Usage)
-	case wire.KindList:
-		return flags.StringArray(name, nil, o.Usage)
-	case wire.KindFailures, wire.KindLabels:
-		return flags.StringSlice(name, nil, o.Usage)
-	case wire.KindDuration:
-		d := new(time.Duration)
-		options.DurationVar(flags, d, name, o.Usage)
-		return d
-	case wire.KindTime:
-		formVar(flags, text, name, o.Usage, func(text string) (string, error) { return forms.PortableTime(text, time.Local) })
-	case wire.KindMoment:
-		momentVar(flags, text, name, o.Usage)
-	case wire.KindAge:
-		formVar(flags, text, name, o.Usage, forms.PortableAge)
-	case wire.KindSize:
-		formVar(flags, text, name, o.Usage, forms.PortableSize)
-	default:
-		flags.StringVar(text, name, "", o.Usage)
-	}
-	return text
-}
-
-// submission returns a task with the options that the user has set. It has no args yet.
-func (o *taskOptions) submission(taskType string) (*client.Submission, error) {
-	task := &client.Submission{Type: taskType}
-	for _, f := range o.options {
-		if !f.flag.Changed || f.flag.Value.String() == "" {
-			continue
-		}
-		if err := f.set(task); err != nil {
-			return nil, err
-		}
-	}
-	if o.noCache {
-		task.Cache = "false"
-	}
-	return task, nil
-}
-
-// set sets the field of a task that has the JSON name of the option.
-func (f *optionFlag) set(task *client.Submission) (err error) {
-	value := f.value
-	switch f.Kind {
-	case wire.KindDuration:
-		value = value.(*time.Duration).String()
-	case wire.KindGPU:
-		if _, share, ok := forms.GPUs(*value.(*float64)); !ok {
-			return Usagef("--%s %s: use %s", f.flag.Name, f.flag.Value, forms.GPUForms)
-		} else if share > 0 {
-			task.GPUShare = *value.(*float64)
-			return nil
-		}
-	case wire.KindLimit:
-		value = portableLimit(*value.(*string))
-	case wire.KindLabels:
-		if value, err = readLabels(f.flag.Name, *value.(*[]string)); err != nil {
-			return err
-		}
-	}
-	body := map[string]any{f.Name: value}
-	if parent, part, isPart := strings.Cut(f.Path, "."); isPart {
-		body = map[string]any{parent: map[string]any{part: value}}
-	}
-	text, err := json.Marshal(body)
-	if err == nil {
-		err = json.Unmarshal(text, task)
-	}
-	if err != nil {
-		return fmt.Errorf("--%s: %w", f.flag.Name, err)
-	}
-	return nil
-}
-
-// portableLimit converts KEY=3,10/m to JSON that nodes of every release read.
-func portableLimit(text string) json.RawMessage {
-	return rawjson.Replace(wire.LimitObject(text), func(key string, value []byte) []byte {
-		if rate, _ := rawjson.Text(value); key == "rate" {
-			return rawjson.Quote(forms.PortableRate(string(rate)))
-		}
-		return value
-	})
-}
-
-// readLabels parses the labels of a flag such as --where.
-func readLabels(flag string, texts []string) (map[string]string, error) {
-	labels := map[string]string{}
-	for _, text := range texts {
-		key, value, ok := strings.Cut(text, "=")
-		if !ok || !forms.ValidLabel(key) || !forms.ValidLabel(value) {
-			return nil, Usagef("--%s %s is not a label; write KEY=VALUE, such as zone=eu", flag, text)
-		}
-		labels[key] = value
-	}
-	return labels, nil
 }
 
 // localScript is a Python file to run on the cluster, with the modules that it imports from its folder.
@@ -418,7 +268,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 		return nil, fmt.Errorf("read the script: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	if err := WriteClient(dir); err != nil {
+	if err := userpython.WriteClient(dir); err != nil {
 		return nil, err
 	}
 	const program = "import sys; sys.path.insert(0, sys.argv[1]); " +
@@ -441,7 +291,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 
 // send sends a script to the cluster, unless the cluster has it already, and returns its pack.
 func (c *CLI) send(ctx context.Context, api *client.Client, s *localScript) (*wire.Pack, error) {
-	b := c.progressBar("sending " + s.Name)
+	b := c.ProgressBar("sending " + s.Name)
 	defer b.Close()
 	packages, err := c.addPackages(ctx, api, s.file, s.archive, false, b)
 	if err != nil {
@@ -453,7 +303,7 @@ func (c *CLI) send(ctx context.Context, api *client.Client, s *localScript) (*wi
 		s.archive, s.Release = packages.Archive, fmt.Sprintf("script+%x", sum[:16])
 	}
 	p, err := api.Release(ctx, s.Name, s.Release)
-	if !isNotFound(err) {
+	if !console.IsNotFound(err) {
 		return p, err
 	}
 	if err := packages.Send(ctx); err != nil {
@@ -518,7 +368,7 @@ func (c *CLI) runScript(
 	prefix := s.Name + ".main."
 	own := slices.DeleteFunc(p.Tasks, func(t wire.PackTask) bool { return !strings.HasPrefix(t.Type, prefix) })
 	if len(own) == 0 {
-		return nil, Usagef("%s only imports tasks: name the file that defines them", file)
+		return nil, console.Usagef("%s only imports tasks: name the file that defines them", file)
 	}
 	var names []string
 	for _, t := range own {
@@ -530,12 +380,12 @@ func (c *CLI) runScript(
 		names = append(names, name)
 	}
 	if function != "" {
-		return nil, Usagef("%s has no task %s; its tasks are %s", file, function, strings.Join(names, ", "))
+		return nil, console.Usagef("%s has no task %s; its tasks are %s", file, function, strings.Join(names, ", "))
 	}
 	if c.JSON {
 		return nil, c.PrintJSON(own)
 	}
-	table := c.table("TASK", "DESCRIPTION")
+	table := c.Table("TASK", "DESCRIPTION")
 	for i, t := range own {
 		table.Row(file+"::"+names[i], t.Doc)
 	}

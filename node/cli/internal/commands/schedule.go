@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
@@ -29,7 +30,7 @@ func (c *CLI) scheduleCommand() *cobra.Command {
 
 func (c *CLI) scheduleSetCommand() *cobra.Command {
 	s := &client.Schedule{}
-	var o taskOptions
+	var o console.TaskOptions
 	workflow := ""
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "set NAME WHEN TYPE [ARGUMENT=VALUE... | @FILE | -]",
@@ -52,9 +53,9 @@ daylight saving.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case workflow != "":
-				return Exactly("NAME", "WHEN")(cmd, args)
+				return console.Exactly("NAME", "WHEN")(cmd, args)
 			case len(args) < 3:
-				return Exactly("NAME", "WHEN", "TYPE")(cmd, args)
+				return console.Exactly("NAME", "WHEN", "TYPE")(cmd, args)
 			}
 			return nil
 		},
@@ -66,10 +67,10 @@ daylight saving.`,
 		"if the previous firing is unfinished: start another one (allow), do nothing (forbid), or start another one "+
 			"and cancel the previous one (replace) (default allow)")
 	cmd.Flags().StringVar(&workflow, "workflow", "", "run the workflow of this YAML or JSON file instead of a task")
-	completeFlag(cmd, "missed", "one", "skip", "all")
-	completeFlag(cmd, "overlap", "allow", "forbid", "replace")
-	o.flags(cmd, wire.InSchedule)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	console.CompleteFlag(cmd, "missed", "one", "skip", "all")
+	console.CompleteFlag(cmd, "overlap", "allow", "forbid", "replace")
+	o.AddAll(cmd, wire.InSchedule)
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		s.Name = args[0]
 		err := setWhen(s, args[1])
 		if err != nil {
@@ -108,7 +109,7 @@ func setWhen(s *client.Schedule, when string) error {
 		zone = time.UTC // the node refuses the name
 	}
 	if s.At, err = forms.PortableTime(when, zone); err != nil && !errors.Is(err, forms.ErrNotTime) {
-		return Usagef("%q %w", when, err)
+		return console.Usagef("%q %w", when, err)
 	}
 	return nil
 }
@@ -116,14 +117,14 @@ func setWhen(s *client.Schedule, when string) error {
 // taskOfSchedule returns the task for a new schedule. args are the task type, followed by the arguments of the
 // task.
 func (c *CLI) taskOfSchedule(
-	ctx context.Context, api *client.Client, o *taskOptions, args []string,
+	ctx context.Context, api *client.Client, o *console.TaskOptions, args []string,
 ) (*client.Submission, error) {
 	taskType := args[0]
 	if file, _, ok := scriptFile(taskType); ok {
-		return nil, Usagef("a schedule needs an installed task: run `pytasks pack install %s`, "+
+		return nil, console.Usagef("a schedule needs an installed task: run `pytasks pack install %s`, "+
 			"and then use the task type that it prints", file)
 	}
-	task, err := o.submission(taskType)
+	task, err := o.Submission(taskType)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +161,7 @@ func nextRun(s *wire.Schedule) string {
 }
 
 func (c *CLI) scheduleListCommand() *cobra.Command {
-	return c.watchable(listCommand(c, "List schedules", (*client.Client).Schedules,
+	return c.Watchable(listCommand(c, "List schedules", (*client.Client).Schedules,
 		[]string{"NAME", "WHEN", "NEXT", "LAST", "RESULT", "TYPE"},
 		func(t *term.Table, s wire.Schedule) {
 			next, last, result := nextRun(&s), "", ""
@@ -172,7 +173,7 @@ func (c *CLI) scheduleListCommand() *cobra.Command {
 				last, result = run.At.Format(time.DateTime), resultOfRun(run)
 			}
 			t.Row(s.Name, whenOf(&s), next, last, result, typeOf(&s))
-			t.Mark(4, statusStyle(result))
+			t.Mark(4, console.StatusStyle(result))
 		}))
 }
 
@@ -210,7 +211,7 @@ func typeOf(s *wire.Schedule) string {
 
 func (c *CLI) scheduleGetCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "get NAME", Short: "Show a schedule with its next and its last firings", Args: Exactly("NAME"),
+		Use: "get NAME", Short: "Show a schedule with its next and its last firings", Args: console.Exactly("NAME"),
 	})
 	read := func(api *client.Client, ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 		c.readExact(api)
@@ -225,7 +226,7 @@ func (c *CLI) showSchedule(s *wire.Schedule) error {
 	if s.Paused {
 		paused = "yes; to run it again: pytasks schedule resume " + s.Name
 	}
-	table := c.details("", [][2]string{
+	table := c.Details("", [][2]string{
 		{"name", s.Name}, {"when", whenOf(s)}, {"timezone", s.Timezone},
 		{"type", typeOf(s)}, {"task", readable(s.Task)}, {"workflow", readable(s.Workflow)},
 		{"missed", s.Missed}, {"overlap", s.Overlap}, {"owner", s.Owner}, {"pack", s.Pack},
@@ -250,10 +251,10 @@ func (c *CLI) scheduleRunCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use: "trigger NAME", Aliases: []string{"run"},
 		Short: "Run the task or the workflow of a schedule now, and print its id",
-		Args:  Exactly("NAME"),
+		Args:  console.Exactly("NAME"),
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the result and print it")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		s, _, err := api.Schedule(ctx, args[0])
 		if err != nil {
 			return err
@@ -275,7 +276,7 @@ func (c *CLI) scheduleChangeCommand(
 	use, short string,
 	change func(*client.Client, context.Context, string) (*wire.Schedule, json.RawMessage, error),
 ) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: Exactly("NAME")})
+	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: console.Exactly("NAME")})
 	cmd.RunE = showRun(c, change, c.printNextRuns)
 	return c.CompleteFirst(cmd, completeSchedules)
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -68,7 +69,7 @@ func TestScheduleCommands(t *testing.T) {
 		}
 	}
 	sent = ""
-	if code, _, errs := runCLI(t, nil, "schedule", "set", "s", "@daily", "sim.py::simulate", "--addr", url); code != ExitUsage || sent != "" {
-		t.Errorf("a script: exit code %d, %s; want %d", code, errs, ExitUsage)
+	if code, _, errs := runCLI(t, nil, "schedule", "set", "s", "@daily", "sim.py::simulate", "--addr", url); code != console.ExitUsage || sent != "" {
+		t.Errorf("a script: exit code %d, %s; want %d", code, errs, console.ExitUsage)
 	}
 }

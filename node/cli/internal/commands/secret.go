@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/cluster/secret"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
 	"pytasks/node/internal/options"
@@ -71,7 +72,7 @@ The new secret is sent to the nodes encrypted with the old one. If the old secre
 leaked, this is not enough: see docs/operate/access.md.`,
 		Example: `  pytasks secret new new.secret
   pytasks secret rotate --secret-file new.secret`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	cmd.Flags().StringVar(&file, "secret-file", "", "file with the new secret (default: create one, and print it)")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait until all nodes use the new secret")
@@ -80,11 +81,11 @@ leaked, this is not enough: see docs/operate/access.md.`,
 		if file != "" {
 			all, err := options.SecretFiles().ReadSecrets(file)
 			if err != nil {
-				return &UsageError{fmt.Errorf("--secret-file: %w", err)}
+				return &console.UsageError{Err: fmt.Errorf("--secret-file: %w", err)}
 			}
 			next = all[0]
 		}
-		api, err := c.client()
+		api, err := c.Client()
 		if err != nil {
 			return err
 		}
@@ -108,7 +109,7 @@ leaked, this is not enough: see docs/operate/access.md.`,
 
 // awaitRotation waits until all nodes use the new secret, and shows which ones are missing.
 func (c *CLI) awaitRotation(ctx context.Context, api *client.Client, id string) error {
-	b := c.progressBar("waiting for the nodes")
+	b := c.ProgressBar("waiting for the nodes")
 	defer b.Close()
 	errs := b.Above(c.Err)
 	shown := ""

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"pytasks/cluster/secret"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -22,7 +23,7 @@ func TestSecretRotateFails(t *testing.T) {
 			fmt.Fprintf(w, `{"message":"It failed.","code":%q}`, code)
 			return true
 		}
-		out := execute(t, ExitFailed, "secret", "rotate", "--addr", url)
+		out := execute(t, console.ExitFailed, "secret", "rotate", "--addr", url)
 		if strings.Contains(out, "pts1_") != printed {
 			t.Errorf("%s: got %q, want a secret: %v", code, out, printed)
 		}
@@ -30,22 +31,22 @@ func TestSecretRotateFails(t *testing.T) {
 }
 
 func TestSecretNew(t *testing.T) {
-	one, err := secret.Parse(execute(t, ExitOK, "secret", "new"))
+	one, err := secret.Parse(execute(t, console.ExitOK, "secret", "new"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), "secret")
-	execute(t, ExitOK, "secret", "new", file)
+	execute(t, console.ExitOK, "secret", "new", file)
 	all, err := secret.ReadFile(file) // also checks the mode of the file
 	if err != nil || len(all) != 1 || all[0] == one {
 		t.Fatalf("got %d secrets, %v", len(all), err)
 	}
-	wantIn(t, execute(t, ExitFailed, "secret", "new", file), "file exists")
+	wantIn(t, execute(t, console.ExitFailed, "secret", "new", file), "file exists")
 	if again, err := secret.ReadFile(file); err != nil || again[0] != all[0] {
 		t.Errorf("the file was overwritten: %v", err)
 	}
 	if err := os.WriteFile(file, []byte(strings.Replace(one.Text(), "pts1", "pts9", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantIn(t, execute(t, ExitUsage, "secret", "rotate", "--secret-file", file), "a secret starts with pts1_")
+	wantIn(t, execute(t, console.ExitUsage, "secret", "rotate", "--secret-file", file), "a secret starts with pts1_")
 }

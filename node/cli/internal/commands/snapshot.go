@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/backup/format"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
 	"pytasks/taskpacks/forms"
@@ -39,10 +40,10 @@ Keep the file private. It contains arguments and results of tasks, password hash
 that sign tokens, encrypted with the cluster secret.`,
 		Example: `  pytasks snapshot save cluster.snapshot
   pytasks snapshot save - | gpg -e -r ops > cluster.snapshot.gpg`,
-		Args: Exactly("FILE"),
+		Args: console.Exactly("FILE"),
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite FILE if it exists")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		file, out := args[0], c.Out
 		part := file + ".part"
 		if file != "-" {
@@ -90,7 +91,7 @@ func (c *CLI) printSaved(file string, head *format.Header, size int64) error {
 	if head.MissingBlobs > 0 {
 		fmt.Fprintf(c.Err, "warning: the snapshot is incomplete: no node sent %s of arguments, results, folders or packs. "+
 			"After a restore, tasks that need them cannot run, and their results cannot be read\n",
-			Plural(head.MissingBlobs, "large file"))
+			console.Plural(head.MissingBlobs, "large file"))
 	}
 	if file == "-" {
 		return nil
@@ -110,7 +111,7 @@ func (c *CLI) verify(r io.Reader) (head format.Header, size int64, err error) {
 		return head, 0, err
 	}
 	head = in.Header()
-	b := c.progressBar("saving the cluster")
+	b := c.ProgressBar("saving the cluster")
 	defer b.Close()
 	buf := make([]byte, 256<<10)
 	for {

@@ -5,7 +5,6 @@ package commands
 import (
 	"cmp"
 	"errors"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -18,12 +17,6 @@ const terminalDevice = "/dev/tty"
 
 // thenCommand separates two commands in advice.
 const thenCommand = "; "
-
-func umask() fs.FileMode {
-	mask := syscall.Umask(0o022) // the only way to read it
-	syscall.Umask(mask)
-	return fs.FileMode(mask)
-}
 
 func notifyResize(resized chan<- os.Signal) { signal.Notify(resized, syscall.SIGWINCH) }
 

@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"io/fs"
 	"os"
 	"strings"
 
@@ -13,9 +12,6 @@ const terminalDevice = "CONIN$"
 
 // thenCommand separates two commands in advice. cmd.exe and PowerShell have no separator in common.
 const thenCommand = "\nThen run: "
-
-// umask returns the usual one of Linux, because Windows has none.
-func umask() fs.FileMode { return 0o022 }
 
 // notifyResize does nothing, because Windows has no such signal. The next refresh uses the new size.
 func notifyResize(chan<- os.Signal) {}

@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -66,7 +66,7 @@ func (c *CLI) taskListCommand() *cobra.Command {
 	var all bool
 	var output string
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "ls", Short: "List tasks, newest first", Args: Exactly(),
+		Use: "ls", Short: "List tasks, newest first", Args: console.Exactly(),
 		Example: `  pytasks task ls --status FAILURE --retried false
   pytasks task ls --workflow nightly --step charge
   pytasks task ls --parent 01a282cb
@@ -76,16 +76,16 @@ func (c *CLI) taskListCommand() *cobra.Command {
 	cmd.Flags().IntVar(&limit, "limit", 50, "how many tasks to show")
 	cmd.Flags().BoolVar(&all, "all", false, "show all tasks")
 	cmd.Flags().StringVarP(&output, "output", "o", "", "wide: also show arguments and results")
-	completeFlag(cmd, "output", "wide")
+	console.CompleteFlag(cmd, "output", "wide")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if limit < 1 {
-			return Usagef("--limit %d: must be at least 1; use --all to show all tasks", limit)
+			return console.Usagef("--limit %d: must be at least 1; use --all to show all tasks", limit)
 		}
 		wide := output == "wide"
 		if output != "" && !wide {
-			return Usagef("--output %s: must be wide; for JSON, use --json", output)
+			return console.Usagef("--output %s: must be wide; for JSON, use --json", output)
 		}
-		api, err := c.client()
+		api, err := c.Client()
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func (c *CLI) taskListCommand() *cobra.Command {
 		}
 		return nil
 	}
-	return c.watchable(cmd)
+	return c.Watchable(cmd)
 }
 
 // showTask prints the details of a task, one per line. It omits empty ones. page is the address of
@@ -145,7 +145,7 @@ func (c *CLI) showTask(t *client.Task, page string) error {
 	}
 	used := runview.Usage(t.Usage)
 	preview, isPickled := runview.PreviewOf(t)
-	table := c.details(t.Status, [][2]string{
+	table := c.Details(t.Status, [][2]string{
 		{"id", t.ID},
 		{"type", t.Type},
 		{"release", release},
@@ -173,7 +173,7 @@ func (c *CLI) showTask(t *client.Task, page string) error {
 		{"deadline", localTime(t.DeadlineAt)},
 		{"workflow", t.Workflow},
 		{"step", t.Step},
-		{"attempt", countOrEmpty(t.Attempt) + node},
+		{"attempt", console.CountOrEmpty(t.Attempt) + node},
 		{"lost after", lostAfterOf(t)},
 		{"checkpoint", checkpointOf(t)},
 		{"progress", progress},
@@ -252,37 +252,19 @@ func (c *CLI) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 	if wide {
 		heading = append(heading, "ARGS", "RESULT")
 	}
-	table := c.table(heading...)
+	table := c.Table(heading...)
 	return func(page []*client.Task, _ bool) error {
 		for _, t := range page {
-			cells := []string{t.ID, t.Type, t.Status, countOrEmpty(t.Attempt), t.Node, localTime(t.CreatedAt), duration(t)}
+			cells := []string{t.ID, t.Type, t.Status, console.CountOrEmpty(t.Attempt), t.Node, localTime(t.CreatedAt), duration(t)}
 			if wide {
-				cells = append(cells, Truncate(argsOf(t, withoutMessage(t.Args))), Truncate(resultOf(t)))
+				cells = append(cells, console.Truncate(argsOf(t, runview.WithoutMessage(t.Args))), console.Truncate(resultOf(t)))
 			}
 			table.Row(cells...)
-			table.Mark(0, term.LinkTo(c.api.TaskPage(t.ID)))
-			table.Mark(2, statusStyle(t.Status))
+			table.Mark(0, term.LinkTo(c.API.TaskPage(t.ID)))
+			table.Mark(2, console.StatusStyle(t.Status))
 		}
 		return table.Flush()
 	}
-}
-
-// withoutMessage removes the rest of Celery's message from the end of a task's arguments, unless it has the
-// arguments themselves.
-func withoutMessage(args []byte) []byte {
-	before, message, found := bytes.Cut(args, []byte(`,"$celery":`))
-	if plain := slices.Concat(before, []byte("}")); found && !bytes.HasPrefix(message, []byte(`{"args"`)) && json.Valid(plain) {
-		return plain
-	}
-	return args
-}
-
-// countOrEmpty returns a number, or "" for 0, which a table shows as a dash.
-func countOrEmpty(n int) string {
-	if n == 0 {
-		return ""
-	}
-	return strconv.Itoa(n)
 }
 
 // argsOf returns args for people, or the preview that the task has of them.
@@ -304,14 +286,6 @@ func resultOf(t *client.Task) string {
 		return readable(t.Result)
 	}
 	return t.Reason
-}
-
-// Truncate cuts a text to the 60 characters that fit in a table.
-func Truncate(text string) string {
-	if start := fmt.Sprintf("%.60s", text); start != text {
-		return start + "..."
-	}
-	return text
 }
 
 // duration returns how long the last attempt of a finished task ran.
@@ -386,7 +360,7 @@ run it. The first characters of the id are enough, if no other id has them.`,
 		if c.JSON {
 			return c.PrintJSON(e.Raw)
 		}
-		fmt.Fprintf(c.Out, "%s: %s\n", c.Paint(statusStyle(e.Status), e.Status), term.Printable(e.Reason))
+		fmt.Fprintf(c.Out, "%s: %s\n", c.Paint(console.StatusStyle(e.Status), e.Status), term.Printable(e.Reason))
 		if e.Advice != "" {
 			fmt.Fprintln(c.Out, term.Printable(e.Advice))
 		}
@@ -394,7 +368,7 @@ run it. The first characters of the id are enough, if no other id has them.`,
 			return nil
 		}
 		fmt.Fprintln(c.Out)
-		table := c.table("NODE", "WHY NOT THERE")
+		table := c.Table("NODE", "WHY NOT THERE")
 		var reasons [][2]string
 		for _, n := range e.Nodes {
 			reasons = append(reasons, [2]string{n.Node, n.Reason})
@@ -417,10 +391,10 @@ numbers, ids and quoted texts. Tasks that were retried are left out; "--retried 
 When you have fixed the cause, run all tasks of the group again with "pytasks task retry --cause".`,
 		Example: `  pytasks task failures --since 1h
   pytasks task retry --cause 3f2a9c81d4e7`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	filter.flags(cmd, "status", "cause")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if err := filter.resolve(ctx, api); err != nil {
 			return err
 		}
@@ -435,7 +409,7 @@ When you have fixed the cause, run all tasks of the group again with "pytasks ta
 		case c.JSON:
 			return c.PrintJSON(found.Raw)
 		}
-		table := c.table("TASKS", "TYPE", "LAST", "CAUSE", "ERROR")
+		table := c.Table("TASKS", "TYPE", "LAST", "CAUSE", "ERROR")
 		for _, g := range found.Failures {
 			table.Row(strconv.Itoa(g.Count), g.Type, localTime(g.LastAt), g.Cause, g.Error.String())
 			table.Mark(3, term.LinkTo(api.TaskPage(g.Task)))
@@ -461,7 +435,7 @@ func (c *CLI) taskLogsCommand() *cobra.Command {
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue until the task is finished")
 	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		log := &byteCounter{w: c.Out}
-		defer c.resetColours()
+		defer c.ResetColours()
 		if err := api.Log(ctx, id, follow, log); err != nil || log.n > 0 {
 			return err
 		}

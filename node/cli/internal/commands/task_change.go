@@ -1,19 +1,17 @@
 package commands
 
 import (
-	"bufio"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 )
 
@@ -74,19 +72,19 @@ func (c *CLI) taskChangeCommand(change *taskChange) *cobra.Command {
 		filtered := len(filter.query()) > 0
 		switch wrong := filter.wrongStatus(change.statuses); {
 		case len(ids) == 0 && !filtered && !all:
-			return Usagef("%s needs task ids, a filter such as --tag night, or --all", cmd.CommandPath())
+			return console.Usagef("%s needs task ids, a filter such as --tag night, or --all", cmd.CommandPath())
 		case len(ids) > 0 && (filtered || all):
-			return Usagef("%s takes either task ids or filter flags, not both", cmd.CommandPath())
+			return console.Usagef("%s takes either task ids or filter flags, not both", cmd.CommandPath())
 		case filtered && all:
-			return Usagef("--all %ss every task; leave it out to %s only those that match the other flags",
+			return console.Usagef("--all %ss every task; leave it out to %s only those that match the other flags",
 				change.action, change.action)
 		case wrong != "":
-			return Usagef("--status %s: only %s tasks can be %s: %s", wrong, stateOf(change.statuses), change.done,
+			return console.Usagef("--status %s: only %s tasks can be %s: %s", wrong, stateOf(change.statuses), change.done,
 				strings.Join(change.statuses, ", "))
 		}
 		return nil
 	}
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, ids []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, ids []string) error {
 		if len(ids) > 0 {
 			return c.changeIDs(ctx, api, change, ids)
 		}
@@ -96,7 +94,7 @@ func (c *CLI) taskChangeCommand(change *taskChange) *cobra.Command {
 		}
 		return c.changeAll(ctx, api, change, &filter, n)
 	})
-	return c.completeEach(cmd, CompleteIDs)
+	return c.CompleteEach(cmd, CompleteIDs)
 }
 
 // changeIDs changes the tasks that the user has named.
@@ -123,7 +121,7 @@ func (c *CLI) changeIDs(ctx context.Context, api *client.Client, change *taskCha
 // changeAll changes all tasks that match the filter, and prints how many it has changed. n is the number of
 // matching tasks when the user confirmed. It is only for the progress bar, because the number may change.
 func (c *CLI) changeAll(ctx context.Context, api *client.Client, change *taskChange, filter *taskFilter, n int) error {
-	bar := c.progressBar(change.doing)
+	bar := c.ProgressBar(change.doing)
 	defer bar.Close()
 	changed, skipped := 0, 0
 	err := api.ChangeAll(ctx, change.action, filter.query(), 0, func(page *client.Changed) error {
@@ -136,7 +134,7 @@ func (c *CLI) changeAll(ctx context.Context, api *client.Client, change *taskCha
 		return nil
 	})
 	bar.Close()
-	fmt.Fprintln(c.Err, change.done+" "+Plural(changed, "task"))
+	fmt.Fprintln(c.Err, change.done+" "+console.Plural(changed, "task"))
 	return err
 }
 
@@ -174,7 +172,7 @@ alone select failed tasks.`,
 	o.filter.flags(cmd)
 	cmd.Flags().StringVar(&o.release, "release", "",
 		"run on this release of the pack; \"latest\" is the newest version of a script that the owner of the task has run")
-	completeFlag(cmd, "release", "latest")
+	console.CompleteFlag(cmd, "release", "latest")
 	cmd.Flags().IntVar(&o.limit, "limit", 0, "retry only this many of the newest tasks; 0 means all")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&o.wait, "wait", false, "wait for the results and print one per line")
@@ -182,17 +180,17 @@ alone select failed tasks.`,
 		filtered := len(o.filter.query()) > 0 || o.limit != 0
 		switch wrong := o.filter.wrongStatus(finished); {
 		case len(ids) == 0 && len(o.filter.statuses) == 0 && *o.filter.values["cause"]+*o.filter.values["run"] == "":
-			return Usagef("%s needs task ids, or a filter such as --status FAILURE or --cause", cmd.CommandPath())
+			return console.Usagef("%s needs task ids, or a filter such as --status FAILURE or --cause", cmd.CommandPath())
 		case len(ids) > 0 && filtered:
-			return Usagef("%s takes either task ids or filter flags, not both", cmd.CommandPath())
+			return console.Usagef("%s takes either task ids or filter flags, not both", cmd.CommandPath())
 		case o.limit < 0:
-			return Usagef("--limit %d: must not be negative; 0 means all", o.limit)
+			return console.Usagef("--limit %d: must not be negative; 0 means all", o.limit)
 		case wrong != "":
-			return Usagef("--status %s: only finished tasks can be retried: FAILURE, REVOKED or SUCCESS", wrong)
+			return console.Usagef("--status %s: only finished tasks can be retried: FAILURE, REVOKED or SUCCESS", wrong)
 		}
 		return nil
 	}
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, ids []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, ids []string) error {
 		if len(ids) == 0 && len(o.filter.statuses) == 0 {
 			o.filter.statuses = []string{"FAILURE"}
 		}
@@ -207,33 +205,7 @@ alone select failed tasks.`,
 		}
 		return c.retry(ctx, api, ids, &o)
 	})
-	return c.completeEach(cmd, CompleteIDs)
-}
-
-// ask asks a yes-or-no question. If the answer is not yes, it returns an error.
-func (c *CLI) ask(question string) error {
-	if f, ok := c.In.(*os.File); ok && !term.IsTerminal(int(f.Fd())) {
-		return Usagef("%s There is no terminal to ask on; pass --yes to confirm", question)
-	}
-	fmt.Fprint(c.Err, question+" [y/N] ")
-	answer, _ := bufio.NewReader(c.In).ReadString('\n')
-	switch strings.ToLower(strings.TrimSpace(answer)) {
-	case "y", "yes":
-		return nil
-	}
-	return errors.New("cancelled; nothing was changed")
-}
-
-// Ask is like ask, but returns the cause of ctx if that ends before the answer.
-func (c *CLI) Ask(ctx context.Context, question string) error {
-	answer := make(chan error, 1)
-	go func() { answer <- c.ask(question) }() // reading cannot be interrupted, but the process ends after Ctrl-C
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return c.CompleteEach(cmd, CompleteIDs)
 }
 
 // retryAll retries all tasks that match the filter.
@@ -273,7 +245,7 @@ func (c *CLI) retryAll(ctx context.Context, api *client.Client, o *retryOptions)
 	})
 	c.PrintWarnings(warnings)
 	if retried > 0 {
-		fmt.Fprintf(c.Err, "skipped %d of %s: already retried\n", retried, Plural(total, "task"))
+		fmt.Fprintf(c.Err, "skipped %d of %s: already retried\n", retried, console.Plural(total, "task"))
 	}
 	if err != nil {
 		return err
@@ -332,7 +304,7 @@ func (c *CLI) awaitRetries(
 		for _, failure := range failures {
 			fmt.Fprintln(c.Err, failure)
 		}
-		return fmt.Errorf("%d of %s failed", n, Plural(total, "task"))
+		return fmt.Errorf("%d of %s failed", n, console.Plural(total, "task"))
 	}
 }
 
@@ -372,7 +344,7 @@ func (f *taskFilter) flags(cmd *cobra.Command, except ...string) {
 	if !slices.Contains(except, "status") {
 		cmd.Flags().StringSliceVar(&f.statuses, "status", nil,
 			"only tasks with this status, such as FAILURE; can be repeated")
-		completeFlag(cmd, "status", slices.Concat(unfinished, finished)...)
+		console.CompleteFlag(cmd, "status", slices.Concat(unfinished, finished)...)
 	}
 	f.values = map[string]*string{}
 	for _, flag := range filterFlags {
@@ -382,9 +354,9 @@ func (f *taskFilter) flags(cmd *cobra.Command, except ...string) {
 		value := new(string)
 		switch f.values[flag.name] = value; flag.name {
 		case "since", "until":
-			momentVar(cmd.Flags(), value, flag.name, flag.usage)
+			console.MomentVar(cmd.Flags(), value, flag.name, flag.usage)
 		case "retried":
-			formVar(cmd.Flags(), value, flag.name, flag.usage, portableBool)
+			console.FormVar(cmd.Flags(), value, flag.name, flag.usage, console.PortableBool)
 		default:
 			cmd.Flags().StringVar(value, flag.name, "", flag.usage)
 		}
@@ -461,7 +433,7 @@ func (c *CLI) confirm(
 		fmt.Fprintln(c.Err, what)
 		return n, n > 0 || more, nil
 	}
-	err = c.ask(what + ". " + question)
+	err = c.Confirm(what + ". " + question)
 	return n, err == nil, err
 }
 
@@ -480,7 +452,7 @@ func (f *taskFilter) describe(n int, statuses []string) string {
 	if len(f.statuses) > 0 {
 		status = strings.ToUpper(strings.Join(f.statuses, " or "))
 	}
-	text := Plural(n, status+" task")
+	text := console.Plural(n, status+" task")
 	for _, flag := range filterFlags {
 		if value := *f.values[flag.name]; value != "" {
 			text += flag.phrase + value

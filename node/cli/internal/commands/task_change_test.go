@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -53,7 +54,7 @@ func TestTaskChange(t *testing.T) {
 				}
 			}
 			var errs strings.Builder
-			cli := &CLI{In: strings.NewReader(c.answer), Out: io.Discard, Err: &errs, Getenv: func(string) string { return "" }}
+			cli := &CLI{Console: console.Console{In: strings.NewReader(c.answer), Out: io.Discard, Err: &errs, Getenv: func(string) string { return "" }}}
 			code := cli.Execute(t.Context(), append([]string{"task"}, append(strings.Fields(line), "--addr", url)...))
 			if code != c.code || !strings.Contains(errs.String(), c.err) {
 				t.Errorf("got %d, %q; want %d, %q", code, errs.String(), c.code, c.err)

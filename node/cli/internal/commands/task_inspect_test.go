@@ -6,13 +6,14 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
 func TestTaskFailures(t *testing.T) {
 	api, url := clienttest.New(t)
 	var out, errs strings.Builder
-	cli := &CLI{Out: &out, Err: &errs, Getenv: func(string) string { return "" }}
+	cli := &CLI{Console: console.Console{Out: &out, Err: &errs, Getenv: func(string) string { return "" }}}
 	if code := cli.Execute(t.Context(), []string{"task", "failures", "--type", "shop.*", "--addr", url}); code != 0 {
 		t.Fatalf("got %d: %s", code, errs.String())
 	}

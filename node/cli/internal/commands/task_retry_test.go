@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -45,7 +46,7 @@ func TestTaskRetry(t *testing.T) {
 				line = strings.ReplaceAll(line, "ID"+string(rune('0'+i)), id)
 			}
 			var out, errs strings.Builder
-			cli := &CLI{In: strings.NewReader(c.answer), Out: &out, Err: &errs, Getenv: func(string) string { return "" }}
+			cli := &CLI{Console: console.Console{In: strings.NewReader(c.answer), Out: &out, Err: &errs, Getenv: func(string) string { return "" }}}
 			code := cli.Execute(t.Context(), append([]string{"task", "retry", "--addr", url}, strings.Fields(line)...))
 			if code != c.code || !strings.Contains(out.String(), c.out) || c.out == "" && out.Len() > 0 || !strings.Contains(errs.String(), c.err) {
 				t.Errorf("got %d, %q, %q; want %d, %q, %q", code, out.String(), errs.String(), c.code, c.out, c.err)
@@ -65,7 +66,7 @@ func TestTaskRetryTwice(t *testing.T) {
 	retry := func(out, errs, queued string) {
 		t.Helper()
 		code, gotOut, gotErrs := runCLI(t, nil, "task", "retry", "--status", "FAILURE", "--yes", "--addr", url)
-		if got := api.Messages(3); code != ExitOK || !strings.HasSuffix(gotOut, out) || !strings.Contains(gotErrs, errs) || got != queued {
+		if got := api.Messages(3); code != console.ExitOK || !strings.HasSuffix(gotOut, out) || !strings.Contains(gotErrs, errs) || got != queued {
 			t.Errorf("got %d, %q, %q, queued %q; want %q, %q, queued %q", code, gotOut, gotErrs, got, out, errs, queued)
 		}
 	}
@@ -83,12 +84,12 @@ func TestTaskRetryTwice(t *testing.T) {
 func TestTaskRetryErrors(t *testing.T) {
 	api, url := clienttest.New(t)
 	id := api.Add(&clienttest.Task{Type: "test.main.add"}, "")
-	if code, _, errs := runCLI(t, nil, "task", "retry", id, "--addr", url); code != ExitFailed || !strings.Contains(errs, "Only finished tasks can be retried") {
+	if code, _, errs := runCLI(t, nil, "task", "retry", id, "--addr", url); code != console.ExitFailed || !strings.Contains(errs, "Only finished tasks can be retried") {
 		t.Errorf("got %d, %q", code, errs)
 	}
 	for _, args := range [][]string{{id}, {"--status", "FAILURE"}} {
-		if code, _, _ := runCLI(t, nil, append([]string{"task", "retry", "--addr", clienttest.DeadAddr(t)}, args...)...); code != ExitUnreachable {
-			t.Errorf("%v: got %d, want %d", args, code, ExitUnreachable)
+		if code, _, _ := runCLI(t, nil, append([]string{"task", "retry", "--addr", clienttest.DeadAddr(t)}, args...)...); code != console.ExitUnreachable {
+			t.Errorf("%v: got %d, want %d", args, code, console.ExitUnreachable)
 		}
 	}
 	nobody, err := os.Open(os.DevNull)
@@ -98,8 +99,8 @@ func TestTaskRetryErrors(t *testing.T) {
 	defer nobody.Close()
 	api.FailedTasks(1)
 	var errs strings.Builder
-	c := &CLI{In: nobody, Out: io.Discard, Err: &errs, Getenv: func(string) string { return "" }}
-	if code := c.Execute(t.Context(), []string{"task", "retry", "--status", "FAILURE", "--addr", url}); code != ExitUsage || !strings.Contains(errs.String(), "pass --yes") {
+	c := &CLI{Console: console.Console{In: nobody, Out: io.Discard, Err: &errs, Getenv: func(string) string { return "" }}}
+	if code := c.Execute(t.Context(), []string{"task", "retry", "--status", "FAILURE", "--addr", url}); code != console.ExitUsage || !strings.Contains(errs.String(), "pass --yes") {
 		t.Errorf("without a terminal: got %d, %q", code, errs.String())
 	}
 }
@@ -111,7 +112,7 @@ func TestTaskRetryRelease(t *testing.T) {
 	id := api.FailedTasks(2)[0]
 	for _, line := range []string{id, "--status FAILURE --yes"} {
 		args := append([]string{"task", "retry", "--release", "latest", "--addr", url}, strings.Fields(line)...)
-		if code, _, errs := runCLI(t, nil, args...); code != ExitOK {
+		if code, _, errs := runCLI(t, nil, args...); code != console.ExitOK {
 			t.Errorf("%s: got %d, %s", line, code, errs)
 		}
 		requests := api.Requests()

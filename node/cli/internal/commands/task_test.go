@@ -1,6 +1,10 @@
 package commands
 
-import "testing"
+import (
+	"testing"
+
+	"pytasks/node/cli/internal/runview"
+)
 
 func TestListsLeaveOutCeleryMessages(t *testing.T) {
 	for args, want := range map[string]string{
@@ -8,7 +12,7 @@ func TestListsLeaveOutCeleryMessages(t *testing.T) {
 		`{"to":"?","$celery":{"args":[1,2]}}`:          `{"to":"?","$celery":{"args":[1,2]}}`,
 		`{"inner":{"a":1,"$celery":2}}`:                `{"inner":{"a":1,"$celery":2}}`,
 	} {
-		if got := string(withoutMessage([]byte(args))); got != want {
+		if got := string(runview.WithoutMessage([]byte(args))); got != want {
 			t.Errorf("%s: got %s, want %s", args, got, want)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client/clienttest"
@@ -24,7 +25,7 @@ import (
 
 // onTerminal returns a command line on a terminal.
 func onTerminal(p *pty, env map[string]string) *CLI {
-	return &CLI{In: p.tty, Out: p.tty, Err: p.tty, refresh: time.Millisecond, Getenv: func(name string) string { return env[name] }}
+	return &CLI{Console: console.Console{In: p.tty, Out: p.tty, Err: p.tty, Refresh: time.Millisecond, Getenv: func(name string) string { return env[name] }}}
 }
 
 var xterm = map[string]string{"TERM": "xterm"}
@@ -90,7 +91,7 @@ func TestEnvSetHidesValue(t *testing.T) {
 		})
 	})
 	p.press(t, "hunter22\n")
-	if got := <-code; got != ExitOK || strings.Contains(p.shown(), "hunter") {
+	if got := <-code; got != console.ExitOK || strings.Contains(p.shown(), "hunter") {
 		t.Errorf("exit code %d, and the terminal shows %q", got, p.shown())
 	}
 	if got := <-body; got != `{"name":"KEY","pack":"p","value":"hunter22"}` {
@@ -188,8 +189,8 @@ func TestExecStoppedOnTerminal(t *testing.T) {
 	interrupt()
 	p.shows(t, "] 0/1, cancelling")
 	close(mayCancel)
-	if got := <-code; got != exitInterrupted {
-		t.Errorf("got the exit code %d, want %d", got, exitInterrupted)
+	if got := <-code; got != 130 {
+		t.Errorf("got the exit code %d, want %d", got, 130)
 	}
 	p.shows(t, "] 0/1 in ")
 }
@@ -233,13 +234,13 @@ func TestProgressBar(t *testing.T) {
 		"json": func() { c.JSON = true }, "a dumb terminal": func() { c.Getenv = func(string) string { return "dumb" } }, "no terminal": func() { c.Err = io.Discard },
 	} {
 		c = onTerminal(p, xterm)
-		if b := c.progressBar("x"); b == nil {
+		if b := c.ProgressBar("x"); b == nil {
 			t.Fatal("no bar on a terminal")
 		} else {
 			b.Close()
 		}
 		change()
-		if c.progressBar("x") != nil {
+		if c.ProgressBar("x") != nil {
 			t.Errorf("%s: there is a bar", name)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/local"
@@ -38,11 +39,11 @@ The first user of a cluster is ` + local.FirstUser + `. The password is in the f
 in the data directory of the first leader.`,
 		Example: `  export PYTASKS_TOKEN=$(pytasks token --user bob)
   curl -H "Authorization: Bearer $(pytasks token)" http://127.0.0.1:8080/users`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	cmd.Flags().StringVar(&user, "user", local.FirstUser, "user to log in as")
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if file == "" && !cmd.Flags().Changed("user") {
 			// Do not use PYTASKS_TOKEN. People run this command when that token no longer works.
 			token := ""
@@ -101,9 +102,9 @@ func (c *CLI) keysRotateCommand() *cobra.Command {
 		Short: "Sign tokens with a new key",
 		Long: `Create a new key that signs all new tokens. Existing tokens stay valid until they
 expire.`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		return api.RotateKeys(ctx)
 	})
 	return cmd
@@ -135,7 +136,7 @@ func (c *CLI) passwords(file string) ([]string, error) {
 	}
 	text, err := textfile.Decode(data)
 	if err != nil {
-		return nil, Usagef("%s: %w", from, err)
+		return nil, console.Usagef("%s: %w", from, err)
 	}
 	password := strings.TrimRight(string(text), "\r\n")
 	if file == "-" {
@@ -143,7 +144,7 @@ func (c *CLI) passwords(file string) ([]string, error) {
 		password = strings.TrimRight(password, "\r")
 	}
 	if password == "" {
-		return nil, Usagef("%s is empty", from)
+		return nil, console.Usagef("%s is empty", from)
 	}
 	passwords := []string{password}
 	if trimmed := strings.TrimSpace(password); trimmed != password && trimmed != "" {
@@ -161,7 +162,7 @@ func (c *CLI) readPassword(file string) (data []byte, err error) {
 	case "":
 		var asked bool
 		if data, asked, err = c.askHidden("Password: "); !asked {
-			return nil, Usagef("cannot ask for the password without a terminal; " +
+			return nil, console.Usagef("cannot ask for the password without a terminal; " +
 				"use --password-file FILE, or - for standard input")
 		}
 	case "-":
@@ -181,7 +182,7 @@ func (c *CLI) readPassword(file string) (data []byte, err error) {
 	case err != nil && err != io.EOF:
 		return nil, fmt.Errorf("read the password: %w", err)
 	case len(data) > maxPasswordFile:
-		return nil, Usagef("%s is no password: it is larger than %d KiB", nameOfText(file), maxPasswordFile>>10)
+		return nil, console.Usagef("%s is no password: it is larger than %d KiB", nameOfText(file), maxPasswordFile>>10)
 	}
 	return data, nil
 }
@@ -220,14 +221,14 @@ A key with any right to tasks can cancel those of its user, unless it is --read-
 		Example: `  pytasks apikey add production --for web --allow 'shop.*'
   pytasks apikey add viewer --read-only
   pytasks apikey add prometheus --scopes metrics:read --expires 365d`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&key.User, "for", "", "the user as whom the key acts (default: you)")
 	cmd.Flags().StringSliceVar(&key.Scopes, "scopes", nil, "scopes of the key, separated by commas")
 	cmd.Flags().StringSliceVar(&key.AllowedTasks, "allow", nil, "tasks that the key may run, separated by commas")
 	cmd.Flags().BoolVar(&key.ReadOnly, "read-only", false, "the key can read tasks, but change nothing")
 	cmd.Flags().StringVar(&expires, "expires", "", "how long the key works, such as 90d (default: until you revoke it)")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		key.Name = args[0]
 		isLimited := cmd.Flags().Changed("scopes") || cmd.Flags().Changed("allow")
 		if isLimited && len(key.Scopes)+len(key.AllowedTasks) == 0 {
@@ -265,10 +266,10 @@ func (c *CLI) apiKeyRemoveCommand() *cobra.Command {
 		Long: `Revoke an API key. Its open requests end within a second, and the schedules, webhooks and
 invitations that were made with it stop. Tasks that it has submitted still run.`,
 		Example: `  pytasks apikey rm production --for web`,
-		Args:    Exactly("NAME"),
+		Args:    console.Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&user, "for", "", "the user of the key, if several have one with this name")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		revoke := func(user string) error {
 			revoked, raw, err := api.RevokeAPIKeyWithReport(ctx, user, args[0])
 			if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
@@ -33,12 +34,12 @@ func (c *CLI) topCommand() *cobra.Command {
 		Long: `Show the nodes, the number of tasks by status, tasks per second, the tasks of the last
 hour, and those that have been running longest. The screen is updated every second. Press q to quit.
 Without a terminal, or with --json, the command prints everything once.`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	cmd.Flags().BoolVar(&once, "once", false, "print everything once")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		screen := term.Of(c.Out)
-		if once || c.JSON || screen == nil || !c.supportsEscapes() {
+		if once || c.JSON || screen == nil || !c.SupportsEscapes() {
 			return c.topOnce(ctx, api)
 		}
 		return c.topLive(ctx, api, screen)
@@ -54,7 +55,7 @@ func (c *CLI) topReader(api *client.Client) func(context.Context) (*client.TopVi
 	return func(ctx context.Context) (*client.TopView, error) {
 		v, err := api.Top(ctx, func(url string) (*client.Client, error) {
 			if nodes[url] == nil {
-				node, err := c.clientFor([]string{url})
+				node, err := c.ClientFor([]string{url})
 				if err != nil {
 					return nil, err
 				}
@@ -76,7 +77,7 @@ func (c *CLI) topOnce(ctx context.Context, api *client.Client) error {
 	read := c.topReader(api)
 	v, err := read(ctx)
 	if err == nil && v.Counters != nil {
-		if err = client.Pause(ctx, c.interval()); err == nil {
+		if err = client.Pause(ctx, c.Interval()); err == nil {
 			v, err = read(ctx)
 		}
 	}
@@ -116,7 +117,7 @@ func (c *CLI) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 		return err
 	}
 	defer func() { _, _ = io.WriteString(screen, screenClose) }()
-	tick := time.NewTicker(c.interval())
+	tick := time.NewTicker(c.Interval())
 	defer tick.Stop()
 	for {
 		f := term.NewFrame(screen)
@@ -145,7 +146,7 @@ func (c *CLI) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 		var next *client.TopView
 		if next, err = read(ctx); err == nil {
 			v = next
-		} else if isDenied(err) { // the token has ended
+		} else if console.IsDenied(err) { // the token has ended
 			return err
 		}
 	}
@@ -161,7 +162,7 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 	if v.Cluster.Leader != "" {
 		leader = "leader " + v.Cluster.Leader
 	}
-	fmt.Fprintf(w, "%s  %s, %s\n\n", v.At.Format(time.TimeOnly), Plural(len(v.Cluster.Nodes), "node"), leader)
+	fmt.Fprintf(w, "%s  %s, %s\n\n", v.At.Format(time.TimeOnly), console.Plural(len(v.Cluster.Nodes), "node"), leader)
 	if err := c.showCounts(v); err != nil {
 		return err
 	}
@@ -173,7 +174,7 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 		shown = importantFirst(v.Cluster)[:min(len(shown), max(1, free/2))]
 	}
 	free -= len(shown)
-	nodes := c.table("NODE", "ROLE", "STATUS", "BUSY", "WAITING", "LOAD", "VERSION")
+	nodes := c.Table("NODE", "ROLE", "STATUS", "BUSY", "WAITING", "LOAD", "VERSION")
 	for _, n := range shown {
 		role, status := roleOf(v.Cluster, &n), n.Status
 		if n.Draining {
@@ -181,7 +182,7 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 		}
 		nodes.Row(n.Name, role, status, fmt.Sprintf("%d/%d", min(n.Running, n.Slots), n.Slots),
 			strconv.Itoa(max(0, n.Running-n.Slots)), fmt.Sprintf("%.0f%%", 100*n.Load), n.Version)
-		nodes.Mark(2, statusStyle(status))
+		nodes.Mark(2, console.StatusStyle(status))
 	}
 	if err := nodes.Flush(); err != nil {
 		return err
@@ -190,7 +191,7 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 		fmt.Fprintf(w, "and %d more\n", more)
 	}
 	fmt.Fprintln(w)
-	running := c.table("RUNNING FOR", "TASK", "TYPE", "NODE", "ATTEMPT", "OWNER")
+	running := c.Table("RUNNING FOR", "TASK", "TYPE", "NODE", "ATTEMPT", "OWNER")
 	for i, t := range v.Running {
 		if i >= max(free, 1) {
 			break
@@ -200,8 +201,8 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 		if err == nil {
 			ran = max(v.At.Sub(since), 0).Truncate(time.Second).String()
 		}
-		running.Row(ran, t.ID, t.Type, t.Node, countOrEmpty(t.Attempt), t.Owner)
-		running.Mark(1, term.LinkTo(c.api.TaskPage(t.ID)))
+		running.Row(ran, t.ID, t.Type, t.Node, console.CountOrEmpty(t.Attempt), t.Owner)
+		running.Mark(1, term.LinkTo(c.API.TaskPage(t.ID)))
 	}
 	if len(v.Running) == 0 {
 		running.Row("no tasks are running")
@@ -212,7 +213,7 @@ func (c *CLI) showTop(w io.Writer, v *client.TopView, lines int) error {
 // showCounts prints the number of tasks by status, the rates, and what happened in the last hour.
 func (c *CLI) showCounts(v *client.TopView) error {
 	statuses := []string{"SCHEDULED", "PENDING", "STARTED", "RETRY", "SUCCESS", "FAILURE", "REVOKED"}
-	tasks := c.table(statuses...)
+	tasks := c.Table(statuses...)
 	var counts []string
 	for _, status := range statuses {
 		counts = append(counts, thousands(int64(v.Cluster.Tasks[status])))
@@ -220,7 +221,7 @@ func (c *CLI) showCounts(v *client.TopView) error {
 	tasks.Row(counts...)
 	for i, status := range statuses {
 		if v.Cluster.Tasks[status] > 0 {
-			tasks.Mark(i, statusStyle(status))
+			tasks.Mark(i, console.StatusStyle(status))
 		}
 	}
 	if err := tasks.Flush(); err != nil {

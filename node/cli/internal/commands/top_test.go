@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/client/clienttest"
 )
@@ -54,7 +55,7 @@ func TestTopOnce(t *testing.T) {
 	_, url := topAPI(t)
 	run := func(args ...string) (int, string, string) {
 		var out, errs strings.Builder
-		c := &CLI{In: strings.NewReader(""), Out: &out, Err: &errs, refresh: 100 * time.Millisecond, Getenv: func(string) string { return "" }}
+		c := &CLI{Console: console.Console{In: strings.NewReader(""), Out: &out, Err: &errs, Refresh: 100 * time.Millisecond, Getenv: func(string) string { return "" }}}
 		code := c.Execute(t.Context(), append([]string{"top"}, args...))
 		return code, out.String(), errs.String()
 	}
@@ -97,11 +98,11 @@ func TestTopOnce(t *testing.T) {
 		v.LastHour.Succeeded != 12345 {
 		t.Errorf("got %+v", v)
 	}
-	if code, _, _ := run("--addr", clienttest.DeadAddr(t)); code != ExitUnreachable {
-		t.Errorf("got exit code %d, want %d", code, ExitUnreachable)
+	if code, _, _ := run("--addr", clienttest.DeadAddr(t)); code != console.ExitUnreachable {
+		t.Errorf("got exit code %d, want %d", code, console.ExitUnreachable)
 	}
-	if code, _, _ := run("more"); code != ExitUsage {
-		t.Errorf("got exit code %d, want %d", code, ExitUsage)
+	if code, _, _ := run("more"); code != console.ExitUsage {
+		t.Errorf("got exit code %d, want %d", code, console.ExitUsage)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/options"
@@ -40,11 +41,11 @@ func (c *CLI) upFlags(cmd *cobra.Command, cfg *up.Config) func(hosts []string) e
 	flags.StringArrayVarP(&sshOptions, "ssh-option", "o", nil, "option of ssh, such as ProxyJump=HOST; repeatable")
 	return func(hosts []string) error {
 		if len(hosts) > maxUpHosts {
-			return Usagef("name at most %d machines; further ones can join with `pytasks invite`", maxUpHosts)
+			return console.Usagef("name at most %d machines; further ones can join with `pytasks invite`", maxUpHosts)
 		}
 		for _, host := range hosts {
 			if err := remembered.CheckSSH(host); err != nil {
-				return &UsageError{err}
+				return &console.UsageError{Err: err}
 			}
 		}
 		for _, option := range sshOptions {
@@ -105,11 +106,11 @@ time. It asks before a step that can lose data. It remembers the machines and th
 		distinct := slices.Compact(slices.Sorted(slices.Values(ports)))
 		copy(cfg.Ports[:], ports)
 		if ports != nil && (len(ports) != 3 || len(distinct) != 3 || distinct[0] < 1 || distinct[2] > 65535) {
-			return Usagef("--ports needs three different ports, such as 9080,9946,9947")
+			return console.Usagef("--ports needs three different ports, such as 9080,9946,9947")
 		}
 		for _, path := range cfg.Share {
 			if err := protocol.CheckShared(path); err != nil {
-				return Usagef("--shared %q: %v", path, err)
+				return console.Usagef("--shared %q: %v", path, err)
 			}
 		}
 		for _, name := range []string{"cpus", "memory"} {
@@ -119,7 +120,7 @@ time. It asks before a step that can lose data. It remembers the machines and th
 		}
 		var err error
 		if cfg.Options, err = options.ParseSet(*set); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
 		cfg.Ask = func(question string) error { return c.askForUp(cmd.Context(), term.Printable(question), *yes) }
 		lines, err := up.Up(cmd.Context(), cfg)

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
@@ -40,13 +41,13 @@ adds them again, with their old tasks. They get a new password, and only the per
 		Example: `  pytasks user add ci --scopes tasks:write,packs:write
   pytasks user add bob --allow 'physics.*'
   pytasks user add bob --restore --scopes tasks:write`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "scopes of the user, separated by commas")
 	cmd.Flags().StringSliceVar(&allowed, "allow", nil, "tasks that the user may run, separated by commas")
 	cmd.Flags().BoolVar(&restore, "restore", false, "add a removed user again, with the tasks that they had")
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		password := rand.Text()
 		if file != "" {
 			var err error
@@ -89,10 +90,10 @@ func (c *CLI) userPasswdCommand() *cobra.Command {
 		Long:  `Change the password of a user. The user's tokens become invalid.`,
 		Example: `  pytasks user passwd bob
   pytasks user passwd bob --password-file new-password`,
-		Args: Exactly("NAME"),
+		Args: console.Exactly("NAME"),
 	})
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		password, err := c.password(file)
 		if err != nil {
 			return err
@@ -114,7 +115,7 @@ func (c *CLI) userAllowCommand() *cobra.Command {
 	})
 	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "replace the scopes of the user")
 	cmd.Flags().StringSliceVar(&deny, "deny", nil, "tasks that the user may no longer run")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		u, err := api.User(ctx, args[0])
 		if err != nil {
 			return err
@@ -150,13 +151,13 @@ func (c *CLI) auditCommand() *cobra.Command {
 JSON object.`,
 		Example: `  pytasks audit --changes --since 10m
   pytasks audit --after 123456 --limit 1000`,
-		Args: Exactly(),
+		Args: console.Exactly(),
 	})
 	cmd.Flags().BoolVar(&f.Changes, "changes", false, "leave out everything about tasks and workflows, and uploaded files")
-	momentVar(cmd.Flags(), &f.Since, "since", "only entries since then: a time, or how long ago it was (10m)")
+	console.MomentVar(cmd.Flags(), &f.Since, "since", "only entries since then: a time, or how long ago it was (10m)")
 	cmd.Flags().Uint64Var(&f.After, "after", 0, "only entries after this log index")
 	cmd.Flags().IntVar(&f.Limit, "limit", 0, "stop after this many lines (default: all)")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		return api.Audit(ctx, f, c.Out)
 	})
 	return cmd

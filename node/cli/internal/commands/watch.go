@@ -1,127 +1,19 @@
 package commands
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
-	"os"
 	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
-	"pytasks/taskpacks/forms"
 )
-
-// watchInterval is how often live output is updated.
-const watchInterval = time.Second
-
-// watchable adds --watch to a command that shows something.
-func (c *CLI) watchable(cmd *cobra.Command) *cobra.Command {
-	watch := false
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false,
-		"show changes until you press Ctrl-C; with --json, one line for each change")
-	show := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !watch {
-			return show(cmd, args)
-		}
-		return c.watch(cmd.Context(), cmd.CommandPath(), func() error { return show(cmd, args) })
-	}
-	return cmd
-}
-
-// watch runs show repeatedly until ctx ends, and then returns nil. On a terminal, it redraws
-// the screen each time. Otherwise it prints the output whenever it has changed.
-//
-// If the first run of show fails, watch returns the error. Later it shows errors and continues,
-// because the cluster may come back, unless the token has ended.
-func (c *CLI) watch(ctx context.Context, title string, show func() error) error {
-	out := c.Out
-	defer func() { c.Out = out }()
-	screen := term.Of(out)
-	if c.JSON || !c.supportsEscapes() {
-		screen = nil
-	}
-	last := ""
-	for first := true; ; first = false {
-		f := term.NewFrame(out)
-		c.Out = f
-		err := show()
-		if ctx.Err() == nil && (first && noResult(err) || isDenied(err)) {
-			return err
-		}
-		if ctx.Err() == nil {
-			if err := c.showFrame(out, screen, title, f, err, &last); err != nil {
-				return err
-			}
-		}
-		if client.Pause(ctx, c.interval()) != nil {
-			if screen != nil {
-				_, err = fmt.Fprintln(out) // leave the last output on the screen
-				return err
-			}
-			return nil
-		}
-	}
-}
-
-// interval returns how often live output is updated.
-func (c *CLI) interval() time.Duration {
-	return cmp.Or(c.refresh, watchInterval)
-}
-
-// noResult reports whether a command failed before it had anything to show. Other errors are part of
-// the output, such as the problems that `cluster status` finds.
-func noResult(err error) bool {
-	_, refused := errors.AsType[*client.APIError](err)
-	_, unreachable := errors.AsType[*client.UnreachableError](err)
-	_, usage := errors.AsType[*UsageError](err)
-	return refused || unreachable || usage
-}
-
-// showFrame shows the output of one run, and its error if it has one. last is the output of the run
-// before; showFrame updates it.
-func (c *CLI) showFrame(out io.Writer, screen *os.File, title string, f *term.Frame, failure error, last *string) error {
-	if c.JSON {
-		if failure != nil {
-			fmt.Fprintf(c.Err, "pytasks: %v\n", failure)
-		}
-		var line bytes.Buffer
-		if json.Compact(&line, []byte(f.String())) != nil || line.String() == *last || line.Len() == 0 {
-			return nil
-		}
-		*last = line.String()
-		_, err := fmt.Fprintln(out, *last)
-		return err
-	}
-	if failure != nil {
-		fmt.Fprintln(f, c.Paint(term.Red, "! "+failure.Error()))
-	}
-	text := f.String()
-	if screen != nil {
-		width, height := term.Size(screen)
-		head := fmt.Sprintf("%s, every %s: %s", time.Now().Format(time.TimeOnly), forms.FormatDuration(c.interval()), title)
-		_, err := io.WriteString(screen, term.DrawScreen(c.Paint(term.Faint, head)+"\n"+text, width, height, *last == ""))
-		*last = text
-		return err
-	}
-	if text == *last {
-		return nil
-	}
-	if *last != "" {
-		text = "\n" + text
-	}
-	*last = f.String()
-	_, err := io.WriteString(out, text)
-	return err
-}
 
 func (c *CLI) taskWatchCommand() *cobra.Command {
 	logs := false
@@ -135,7 +27,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 	})
 	cmd.Flags().BoolVar(&logs, "logs", false, "print what the task prints; its states go to stderr")
 	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
-		b := c.progressBar("waiting for the task")
+		b := c.ProgressBar("waiting for the task")
 		defer b.Close()
 		b.PrintIfSlow("See " + api.TaskPage(id))
 		c.readExact(api)
@@ -146,7 +38,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		case logs:
 			states, log = c.Err, b.Above(c.Out)
 		}
-		colours := c.colours(states)
+		colours := c.Colours(states)
 		states = b.Above(states)
 		t, err := c.follow(ctx, api, id, log, func(t *client.Task) error {
 			b.Update(progressOf(t))
@@ -175,7 +67,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 func stateLine(t *client.Task, colours bool) string {
 	line := t.Status
 	if colours {
-		line = statusStyle(t.Status).Apply(line)
+		line = console.StatusStyle(t.Status).Apply(line)
 	}
 	switch {
 	case t.Finished():
@@ -232,7 +124,7 @@ func progressOf(t *client.Task) (fraction float64, what string) {
 // await waits until a task is finished, and returns it. While it waits, it shows a progress bar,
 // and with logs also what the task prints and why attempts failed.
 func (c *CLI) await(ctx context.Context, api *client.Client, id string, logs bool) (*client.Task, error) {
-	b := c.progressBar("waiting for the task")
+	b := c.ProgressBar("waiting for the task")
 	defer b.Close()
 	b.PrintIfSlow("See " + api.TaskPage(id))
 	if b == nil && !logs {
@@ -268,7 +160,7 @@ func (c *CLI) follow(
 	}()
 	startLog := sync.OnceFunc(func() {
 		logging.Go(func() {
-			defer c.resetColours()
+			defer c.ResetColours()
 			if err := api.Log(logCtx, id, true, log); err != nil && logCtx.Err() == nil {
 				fmt.Fprintf(log, "pytasks: %v\n", err)
 			}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/node/client/clienttest"
 )
@@ -52,7 +53,7 @@ func watched(t *testing.T, s *script, args ...string) (code int, out, errs strin
 	s.then = func() { stop(errors.New("stopped by a signal")) }
 	api.Override = s.answer
 	var stdout, stderr strings.Builder
-	c := &CLI{In: strings.NewReader(""), Out: &stdout, Err: &stderr, refresh: time.Millisecond, Getenv: func(string) string { return "" }}
+	c := &CLI{Console: console.Console{In: strings.NewReader(""), Out: &stdout, Err: &stderr, Refresh: time.Millisecond, Getenv: func(string) string { return "" }}}
 	code = c.Execute(ctx, append(args, "--addr", url))
 	return code, stdout.String(), stderr.String()
 }
@@ -107,14 +108,14 @@ func TestWatch(t *testing.T) {
 func TestWatchErrors(t *testing.T) {
 	for _, args := range []string{"task ls", "node ls", "pack ls", "cluster status"} {
 		words := append(strings.Fields(args), "--watch", "--addr", clienttest.DeadAddr(t))
-		if code, out, errs := runCLI(t, nil, words...); code != ExitUnreachable || out != "" || !strings.Contains(errs, "cannot reach") {
+		if code, out, errs := runCLI(t, nil, words...); code != console.ExitUnreachable || out != "" || !strings.Contains(errs, "cannot reach") {
 			t.Errorf("%s: got %d, %q, %q", args, code, out, errs)
 		}
 	}
-	if code, _, errs := watched(t, &script{path: "/task", bodies: []string{`5 {}`}}, "task", "ls", "--watch"); code != ExitFailed || !strings.Contains(errs, "500") {
+	if code, _, errs := watched(t, &script{path: "/task", bodies: []string{`5 {}`}}, "task", "ls", "--watch"); code != console.ExitFailed || !strings.Contains(errs, "500") {
 		t.Errorf("refused: got %d, %q", code, errs)
 	}
-	if code, _, errs := runCLI(t, nil, "task", "ls", "--watch", "--limit", "0"); code != ExitUsage || !strings.Contains(errs, "--limit 0") {
+	if code, _, errs := runCLI(t, nil, "task", "ls", "--watch", "--limit", "0"); code != console.ExitUsage || !strings.Contains(errs, "--limit 0") {
 		t.Errorf("usage: got %d, %q", code, errs)
 	}
 	sick := &script{path: "/cluster", bodies: []string{
@@ -163,21 +164,21 @@ func TestTaskWatch(t *testing.T) {
 		t.Errorf("got %d, %q, %q, want %q", code, states(out), errs, want)
 	}
 	code, out, errs = watched(t, &script{path: "/task/i", bodies: taskBodies(failed)}, "task", "watch", "i")
-	if code != ExitFailed || states(out) != upTo+"FAILURE" || !strings.Contains(errs, "FAILURE (error): E: no") {
+	if code != console.ExitFailed || states(out) != upTo+"FAILURE" || !strings.Contains(errs, "FAILURE (error): E: no") {
 		t.Errorf("got %d, %q, %q", code, states(out), errs)
 	}
 	code, out, errs = watched(t, &script{path: "/task/i", bodies: taskBodies(failed)}, "task", "watch", "i", "--json")
-	if lines := strings.Split(strings.TrimSpace(out), "\n"); code != ExitFailed || strings.Contains(errs, "See ") || len(lines) != 5 || lines[4] != string(compact(json.RawMessage(failed))) {
+	if lines := strings.Split(strings.TrimSpace(out), "\n"); code != console.ExitFailed || strings.Contains(errs, "See ") || len(lines) != 5 || lines[4] != string(compact(json.RawMessage(failed))) {
 		t.Errorf("got %d, %q", code, out)
 	}
-	if code, out, errs := watched(t, &script{path: "/none", bodies: []string{"{}"}}, "task", "watch", "none"); code != ExitFailed || out != "" || errs != "pytasks: There is no task with the id none.\n" {
+	if code, out, errs := watched(t, &script{path: "/none", bodies: []string{"{}"}}, "task", "watch", "none"); code != console.ExitFailed || out != "" || errs != "pytasks: There is no task with the id none.\n" {
 		t.Errorf("got %d, %q, %q", code, out, errs)
 	}
-	if code, _, _ := runCLI(t, nil, "task", "watch", "i", "--addr", clienttest.DeadAddr(t)); code != ExitUnreachable {
-		t.Errorf("got exit code %d, want %d", code, ExitUnreachable)
+	if code, _, _ := runCLI(t, nil, "task", "watch", "i", "--addr", clienttest.DeadAddr(t)); code != console.ExitUnreachable {
+		t.Errorf("got exit code %d, want %d", code, console.ExitUnreachable)
 	}
-	if code, _, _ := runCLI(t, nil, "task", "watch"); code != ExitUsage {
-		t.Errorf("got exit code %d, want %d", code, ExitUsage)
+	if code, _, _ := runCLI(t, nil, "task", "watch"); code != console.ExitUsage {
+		t.Errorf("got exit code %d, want %d", code, console.ExitUsage)
 	}
 }
 
@@ -207,7 +208,7 @@ func TestLogsSeparate(t *testing.T) {
 			t.Errorf("%s: got %d, %q, %q", c.line, code, out, errs)
 		}
 	}
-	if code, _, errs := runCLI(t, nil, "run", "test.main.add", "--logs"); code != ExitUsage || !strings.Contains(errs, "needs --wait") {
+	if code, _, errs := runCLI(t, nil, "run", "test.main.add", "--logs"); code != console.ExitUsage || !strings.Contains(errs, "needs --wait") {
 		t.Errorf("--logs alone: got %d, %q", code, errs)
 	}
 }

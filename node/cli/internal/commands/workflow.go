@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/yamlfile"
@@ -52,10 +53,10 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
       args: {paid: {$from: charge}}`,
 		Example: `  pytasks workflow start nightly.yaml --wait
   generate-steps | pytasks workflow start -`,
-		Args: Exactly("FILE"),
+		Args: console.Exactly("FILE"),
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "follow the workflow until it is finished")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		definition, err := c.readWorkflow(args[0])
 		if err != nil {
 			return err
@@ -81,9 +82,9 @@ func (c *CLI) readWorkflow(file string) (json.RawMessage, error) {
 	text, err := readText(file, c.In)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		return nil, Usagef("there is no file %s", file)
+		return nil, console.Usagef("there is no file %s", file)
 	case strings.HasSuffix(file, ".py"):
-		return nil, Usagef("%s is a program: start it with python3, or run one of its tasks with `pytasks call %[1]s`", file)
+		return nil, console.Usagef("%s is a program: start it with python3, or run one of its tasks with `pytasks call %[1]s`", file)
 	case err != nil:
 		return nil, fmt.Errorf("read the workflow: %w", err)
 	}
@@ -95,10 +96,10 @@ func (c *CLI) readWorkflow(file string) (json.RawMessage, error) {
 		}
 	}
 	if err != nil {
-		return nil, Usagef("%s: %w", nameOfText(file), err)
+		return nil, console.Usagef("%s: %w", nameOfText(file), err)
 	}
 	if string(text) == "null" {
-		return nil, Usagef("%s is empty; a workflow needs steps", nameOfText(file))
+		return nil, console.Usagef("%s is empty; a workflow needs steps", nameOfText(file))
 	}
 	return wire.PortableWorkflow(text), nil
 }
@@ -108,18 +109,18 @@ func (c *CLI) workflowListCommand() *cobra.Command {
 	var name, owner string
 	var limit int
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "ls", Short: "List workflows, newest first", Args: Exactly(),
+		Use: "ls", Short: "List workflows, newest first", Args: console.Exactly(),
 		Example: `  pytasks workflow ls --status FAILURE
   pytasks workflow ls --name nightly --json`,
 	})
 	cmd.Flags().StringSliceVar(&statuses, "status", nil,
 		"only workflows with this status, such as FAILURE; can be repeated")
-	completeFlag(cmd, "status", "STARTED", "SUCCESS", "FAILURE", "REVOKED")
+	console.CompleteFlag(cmd, "status", "STARTED", "SUCCESS", "FAILURE", "REVOKED")
 	cmd.Flags().StringVar(&name, "name", "", "only workflows with this name")
 	cmd.Flags().StringVar(&owner, "owner", "", "only workflows of this user")
 	cmd.Flags().IntVar(&limit, "limit", 50, "how many workflows to show, at most 1000")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		filter := queryOf(map[string]string{"name": name, "owner": owner, "limit": strconv.Itoa(limit)})
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		filter := console.QueryOf(map[string]string{"name": name, "owner": owner, "limit": strconv.Itoa(limit)})
 		filter["status"] = statuses
 		workflows, _, err := api.Workflows(ctx, filter)
 		if err != nil {
@@ -132,16 +133,16 @@ func (c *CLI) workflowListCommand() *cobra.Command {
 			}
 			return c.PrintJSON(raws)
 		}
-		table := c.table("ID", "NAME", "STATUS", "STEPS", "OWNER", "CREATED", "TOOK")
+		table := c.Table("ID", "NAME", "STATUS", "STEPS", "OWNER", "CREATED", "TOOK")
 		for _, w := range workflows {
 			table.Row(w.ID, w.Name, w.Status, strconv.Itoa(w.StepCount), w.Owner, localTime(w.CreatedAt),
 				took(w.CreatedAt, w.FinishedAt))
 			table.Mark(0, term.LinkTo(api.WorkflowPage(w.ID)))
-			table.Mark(2, statusStyle(w.Status))
+			table.Mark(2, console.StatusStyle(w.Status))
 		}
 		return table.Flush()
 	})
-	return c.watchable(cmd)
+	return c.Watchable(cmd)
 }
 
 func (c *CLI) workflowGetCommand() *cobra.Command {
@@ -152,7 +153,7 @@ func (c *CLI) workflowGetCommand() *cobra.Command {
 newest workflow with that name.`,
 		Example: `  pytasks workflow get nightly
   pytasks workflow get 01a282cb --watch`,
-		Args: Exactly("ID"),
+		Args: console.Exactly("ID"),
 	})
 	cmd.RunE = c.WithID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
 		c.readExact(api)
@@ -165,7 +166,7 @@ newest workflow with that name.`,
 		}
 		return c.showWorkflow(api, w)
 	})
-	return c.CompleteFirst(c.watchable(cmd), completeWorkflows)
+	return c.CompleteFirst(c.Watchable(cmd), completeWorkflows)
 }
 
 // showWorkflow prints a workflow and its steps.
@@ -176,25 +177,25 @@ func (c *CLI) showWorkflow(api *client.Client, w *client.Workflow) error {
 			done++
 		}
 	}
-	table := c.details(w.Status, [][2]string{
+	table := c.Details(w.Status, [][2]string{
 		{"id", w.ID},
 		{"name", w.Name},
-		{"status", fmt.Sprintf("%s, %d of %s finished", w.Status, done, Plural(len(w.Steps), "step"))},
+		{"status", fmt.Sprintf("%s, %d of %s finished", w.Status, done, console.Plural(len(w.Steps), "step"))},
 		{"owner", w.Owner},
 		{"created", localTime(w.CreatedAt)},
 		{"finished", localTime(w.FinishedAt)},
-		{"reruns", countOrEmpty(w.Reruns)},
+		{"reruns", console.CountOrEmpty(w.Reruns)},
 		{"page", api.WorkflowPage(w.ID)},
 	})
 	if err := table.Flush(); err != nil {
 		return err
 	}
 	fmt.Fprintln(c.Out)
-	table = c.table("STEP", "STATUS", "PARTS", "TOOK", "RESULT")
+	table = c.Table("STEP", "STATUS", "PARTS", "TOOK", "RESULT")
 	for _, s := range w.Steps {
 		table.Row(s.Name, s.Status, partsOf(s), took(s.StartedAt, s.FinishedAt), stepResult(s))
 		table.Mark(0, term.LinkTo(api.TaskPage(s.Task)))
-		table.Mark(1, statusStyle(s.Status))
+		table.Mark(1, console.StatusStyle(s.Status))
 	}
 	return table.Flush()
 }
@@ -219,7 +220,7 @@ func stepResult(s *client.Step) string {
 	case s.ResultAt != "":
 		return "large: pytasks task get " + s.Task
 	case s.Result != nil:
-		return Truncate(readable(s.Result))
+		return console.Truncate(readable(s.Result))
 	case s.Status == "SCHEDULED" && len(s.After) > 0:
 		return "waits for " + strings.Join(s.After, ", ")
 	}
@@ -242,7 +243,7 @@ func (c *CLI) workflowWatchCommand() *cobra.Command {
 		Long: `Print a line whenever a step of a workflow starts or ends. When the workflow is finished, print the results of
 its steps. The exit code is 0 if the workflow succeeds, and 1 if not.`,
 		Example: `  pytasks workflow watch nightly`,
-		Args:    Exactly("ID"),
+		Args:    console.Exactly("ID"),
 	})
 	cmd.RunE = c.WithID(resolveWorkflow, c.awaitWorkflow)
 	return c.CompleteFirst(cmd, completeWorkflows)
@@ -251,10 +252,10 @@ its steps. The exit code is 0 if the workflow succeeds, and 1 if not.`,
 // awaitWorkflow waits until a workflow is finished, and prints it. While it waits, it reports on standard error
 // which steps start and end. The error is nil only if the workflow succeeds.
 func (c *CLI) awaitWorkflow(ctx context.Context, api *client.Client, id string) error {
-	b := c.progressBar("waiting for the workflow")
+	b := c.ProgressBar("waiting for the workflow")
 	defer b.Close()
 	states := b.Above(c.Err)
-	colours := c.colours(c.Err)
+	colours := c.Colours(c.Err)
 	shown := map[string]string{} // the status of each step
 	c.readExact(api)
 	w, err := api.FollowWorkflow(ctx, id, func(w *client.Workflow) error {
@@ -290,7 +291,7 @@ func (c *CLI) awaitWorkflow(ctx context.Context, api *client.Client, id string) 
 func stepLine(s *client.Step, colours bool) string {
 	status := s.Status
 	if colours {
-		status = statusStyle(status).Apply(status)
+		status = console.StatusStyle(status).Apply(status)
 	}
 	line := s.Name + " " + status
 	if d := took(s.StartedAt, s.FinishedAt); d != "" {
@@ -339,7 +340,7 @@ func (c *CLI) workflowCancelCommand() *cobra.Command {
 		Long: `Cancel the unfinished steps of a workflow. Running tasks are stopped. To continue later, use "pytasks
 workflow rerun".`,
 		Example: `  pytasks workflow cancel 01a282cb`,
-		Args:    Exactly("ID"),
+		Args:    console.Exactly("ID"),
 	})
 }
 
@@ -350,7 +351,7 @@ func (c *CLI) workflowRemoveCommand() *cobra.Command {
 		Long: `Delete a finished workflow now, with the results, logs and files of all its tasks. Otherwise, the cluster
 deletes it when it is older than --keep-finished, a day by default. A name means the newest workflow with that name.`,
 		Example: `  pytasks workflow rm 01a282cb`,
-		Args:    Exactly("ID"),
+		Args:    console.Exactly("ID"),
 	})
 }
 
@@ -387,9 +388,9 @@ is not installed, pass the file instead: --script nightly.py.`,
 	})
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if which.From != "" && (failed || changed) || failed && changed {
-			return Usagef("use only one of --from, --failed and --changed")
+			return console.Usagef("use only one of --from, --failed and --changed")
 		}
-		return Exactly("ID")(cmd, args)
+		return console.Exactly("ID")(cmd, args)
 	}
 	cmd.Flags().StringVar(&which.From, "from", "", "run this step again, and those that wait for it")
 	cmd.Flags().BoolVar(&failed, "failed", false,

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client/clienttest"
 )
 
@@ -76,7 +77,7 @@ func TestTasksOfWorkflow(t *testing.T) {
 		}
 		return flow.serve(w, r)
 	}
-	if execute(t, ExitOK, "task", "ls", "--workflow", "nightly", "--addr", url); query != workflowID {
+	if execute(t, console.ExitOK, "task", "ls", "--workflow", "nightly", "--addr", url); query != workflowID {
 		t.Errorf("asked for the tasks of the workflow %q, want %s", query, workflowID)
 	}
 }

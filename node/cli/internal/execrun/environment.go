@@ -34,7 +34,7 @@ func (r *run) openEnvironment(ctx context.Context, isDefault bool) (err error) {
 	r.packages, err = localenv.Add(ctx, archive, localenv.Options{
 		Source: localfile.Native(r.Dir), Asked: r.Environment, IsDefault: isDefault, Words: words,
 		Config: userpython.Config{
-			Python: r.Python, WriteClient: r.WriteClient, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar,
+			Python: r.Python, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar,
 		},
 	})
 	if r.packages != nil && r.packages.NoGPU != "" && (r.Task.GPUShare > 0 || r.Task.GPU != nil && *r.Task.GPU > 0) {

@@ -22,7 +22,7 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 		r.delivered = make(chan struct{}, 1)
 	}
 	r.folder, err = localfolder.Open(ctx, r.Folder, userpython.Config{
-		Python: r.findPython(), WriteClient: r.WriteClient, Say: r.Say,
+		Python: r.findPython(), Say: r.Say,
 		Forward: func(w http.ResponseWriter, request *http.Request) {
 			if request.Method != http.MethodPost {
 				r.API.Forward(w, request)

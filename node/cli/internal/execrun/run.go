@@ -55,11 +55,10 @@ type Config struct {
 	Getenv     func(string) string
 	Environ    []string // all variables here, as KEY=value; they are not sent
 
-	Folder      localfolder.Option     // replaces Inputs, OnlyInputs, Target and Overwrite
-	Environment string                 // the value of --environment, or ""
-	Python      userpython.Python      // if the command names an environment
-	Command     string                 // the text of Template
-	WriteClient func(dir string) error // writes the Python client into a folder
+	Folder      localfolder.Option // replaces Inputs, OnlyInputs, Target and Overwrite
+	Environment string             // the value of --environment, or ""
+	Python      userpython.Python  // if the command names an environment
+	Command     string             // the text of Template
 
 	Target    string // the folder that files come back to; created if missing
 	Overwrite bool   // replace existing files

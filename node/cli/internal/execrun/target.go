@@ -289,7 +289,7 @@ func (r *run) replace(ctx context.Context, name, from string) (why string, err e
 	if p.run == "" {
 		p.run = cmp.Or(r.name, r.tag)
 		p.python, _ = localfolder.Open(ctx, localfolder.Option{}, userpython.Config{
-			Python: r.findPython(), WriteClient: r.WriteClient, Say: r.Say,
+			Python: r.findPython(), Say: r.Say,
 		})
 	}
 	if p.python == nil {

@@ -1,9 +1,11 @@
 package runview
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"pytasks/httpapi/wire"
@@ -120,4 +122,14 @@ func PreviewOf(t *wire.Task) (p Preview, ok bool) {
 		_ = json.Unmarshal(*t.Error.Exception, &exception) // it can be any JSON
 	}
 	return Preview{Args: *args.Call, Result: result.Value, Failed: exception.Call}, true
+}
+
+// WithoutMessage removes the rest of Celery's message from the end of a task's arguments, unless it has the
+// arguments themselves.
+func WithoutMessage(args []byte) []byte {
+	before, message, found := bytes.Cut(args, []byte(`,"$celery":`))
+	if plain := slices.Concat(before, []byte("}")); found && !bytes.HasPrefix(message, []byte(`{"args"`)) && json.Valid(plain) {
+		return plain
+	}
+	return args
 }

@@ -15,21 +15,22 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"pytasks/node/cli/internal/term"
+	pythonclient "pytasks/taskpacks/python/client"
 )
 
 // Config configures Start.
 type Config struct {
 	Python
-	Args        []string               // of the interpreter; Start adds the folder with the client
-	WriteClient func(dir string) error // writes the package pytasks into a folder
-	Forward     http.HandlerFunc       // sends a request to the cluster
-	Say         func(line string)      // gets what the user should read
-	Bar         *term.Bar              // shows the progress; may be nil
+	Args    []string          // of the interpreter; Start adds the folder with the client
+	Forward http.HandlerFunc  // sends a request to the cluster
+	Say     func(line string) // gets what the user should read
+	Bar     *term.Bar         // shows the progress; may be nil
 }
 
 // Process answers requests: see the client's _transport/command_line.py. It reaches the cluster through a proxy in this
@@ -83,7 +84,7 @@ func (p *Process) start() (err error) {
 	cmd.SysProcAttr = ownGroup() // Ask decides what a signal from the terminal does
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
-	if err := cmp.Or(inErr, outErr, p.cfg.WriteClient(p.Dir)); err != nil {
+	if err := cmp.Or(inErr, outErr, WriteClient(p.Dir)); err != nil {
 		return err
 	}
 	cmd.Stderr = cmd.Stdout
@@ -144,4 +145,15 @@ func (p *Process) Close() {
 		_ = p.python.Wait() // Ask has reported any failure that matters
 	}
 	os.RemoveAll(p.Dir)
+}
+
+// WriteClient writes the package pytasks into a folder.
+func WriteClient(dir string) error {
+	for path, text := range pythonclient.Files() {
+		path = filepath.Join(dir, path)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, text, 0o600)); err != nil {
+			return fmt.Errorf("write the Python client: %w", err)
+		}
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package commands
+package programs
 
 import (
 	"cmp"
@@ -18,7 +18,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/httpapi/wire"
-	"pytasks/node/cli/internal/execrun"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/foreground"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/spread"
@@ -28,7 +28,7 @@ import (
 // exitNotFound is the status of a shell for a command that it cannot start.
 const exitNotFound = 127
 
-func (c *CLI) spreadCommand() *cobra.Command {
+func (c commands) spreadCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "spread [flags] PROGRAM [ARGUMENT]...",
 		Short: "Run a Python program here, and its process pools on the cluster",
@@ -48,15 +48,13 @@ The exit status is that of the program, 127 if it cannot be started, or 255 if t
 	var settings spread.Settings
 	flags := cmd.Flags()
 	flags.SetInterspersed(false)
-	_ = flags.MarkHidden("json") // it exists
 	addWorkersFlag(flags, &settings)
 	o.addProgramFlags(flags)
 	o.addCommonFlags(flags, slices.Concat(notForExec, notForSubmit))
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &ExitError{execrun.StatusError, &UsageError{err}} })
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
 		env, err := c.configureSpread(cmd, &o, &settings, args)
 		if err != nil {
-			return &ExitError{execrun.StatusError, err}
+			return err
 		}
 		program := exec.Command(args[0], args[1:]...)
 		program.Env, program.Stdin, program.Stdout, program.Stderr = append(os.Environ(), env...), os.Stdin, os.Stdout, os.Stderr
@@ -67,7 +65,7 @@ The exit status is that of the program, 127 if it cannot be started, or 255 if t
 			err = fmt.Errorf("%w; to run a Python file, write python before it", err)
 		}
 		if err != nil {
-			return &ExitError{exitNotFound, err}
+			return &console.ExitError{Code: exitNotFound, Err: err}
 		}
 		if !program.ProcessState.Success() {
 			c.cancelRuns(context.WithoutCancel(cmd.Context()), report.Runs)
@@ -75,16 +73,15 @@ The exit status is that of the program, 127 if it cannot be started, or 255 if t
 		fmt.Fprintln(c.Err, "pytasks: "+describeSpread(report))
 		foreground.ExitAs(program.ProcessState)
 		return nil
-	}
-	return cmd
+	})
 }
 
 // cancelRuns stops the calls of a program that may have been killed. It tries the newest runs first.
-func (c *CLI) cancelRuns(ctx context.Context, names []string) {
+func (c commands) cancelRuns(ctx context.Context, names []string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for _, name := range slices.Backward(names) {
-		api, err := c.client()
+		api, err := c.Client()
 		var run *wire.Run
 		if err == nil {
 			run, err = api.Run(ctx, "", name)
@@ -112,13 +109,13 @@ func addWorkersFlag(flags *pflag.FlagSet, settings *spread.Settings) {
 
 // configureSpread sets the options of the pools, and returns further variables for the program. It does not contact the
 // cluster, because the program may make no pool.
-func (c *CLI) configureSpread(cmd *cobra.Command, o *execOptions, s *spread.Settings, args []string) ([]string, error) {
+func (c commands) configureSpread(cmd *cobra.Command, o *execOptions, s *spread.Settings, args []string) ([]string, error) {
 	if err := c.checkProgram(cmd, o, args); err != nil {
 		return nil, err
 	}
-	task, taskErr := o.submission("")
+	task, taskErr := o.Submission("")
 	env, _, envErr := c.execEnv(o.env)
-	token, tokenErr := c.readToken()
+	token, tokenErr := c.ReadToken()
 	dir, dirErr := workingDir()
 	o.run.Dir = dir
 	if err := cmp.Or(taskErr, envErr, tokenErr, dirErr, o.chooseFolder(cmd.Flags())); err != nil {
@@ -126,7 +123,7 @@ func (c *CLI) configureSpread(cmd *cobra.Command, o *execOptions, s *spread.Sett
 	}
 	for _, dir := range append(slices.Clone(o.data), o.run.Folder.Path) {
 		if _, err := os.Stat(dir); err != nil && dir != "" && o.run.Folder.File == "" {
-			return nil, Usagef("there is no folder %s", dir)
+			return nil, console.Usagef("there is no folder %s", dir)
 		}
 	}
 	task.Run, s.Shared = o.name, o.run.Shared
@@ -141,13 +138,13 @@ func (c *CLI) configureSpread(cmd *cobra.Command, o *execOptions, s *spread.Sett
 		s.Options["data"] = besideFile(folder.DataFile, folder.Data)
 	}
 	env = append(env, variablesForCalls(env))
-	if c.addr != "" {
-		env = append(env, "PYTASKS_ADDR="+c.addr)
+	if c.Addr != "" {
+		env = append(env, "PYTASKS_ADDR="+c.Addr)
 	}
 	if token != "" {
 		env = append(env, "PYTASKS_TOKEN="+token)
 	}
-	if ca := cmp.Or(c.ca, c.Getenv("PYTASKS_CA")); ca != "" {
+	if ca := cmp.Or(c.CA, c.Getenv("PYTASKS_CA")); ca != "" {
 		env = append(env, fmt.Sprint("_PYTASKS_CA=", besideFile("", ca)))
 	}
 	return env, nil
@@ -183,12 +180,12 @@ func describeSpread(r *spread.Report) string {
 	for _, count := range r.Calls {
 		calls += count
 	}
-	text := Plural(calls, "call") + " ran on " + Plural(len(r.Calls), "machine")
+	text := console.Plural(calls, "call") + " ran on " + console.Plural(len(r.Calls), "machine")
 	if r.Reused > 0 {
-		text += ", and " + Plural(r.Reused, "result") + " came from an earlier start"
+		text += ", and " + console.Plural(r.Reused, "result") + " came from an earlier start"
 	}
 	if r.LocalPools > 0 {
-		text += "; " + Plural(r.LocalPools, "pool") + " stayed on this machine"
+		text += "; " + console.Plural(r.LocalPools, "pool") + " stayed on this machine"
 	}
 	return text
 }

@@ -1,4 +1,4 @@
-package commands
+package programs
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/execrun"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/spread"
@@ -21,7 +22,7 @@ import (
 // notForSubmit are more task options that make no sense for a program. It never runs again after its own failure.
 var notForSubmit = []int{wire.OptionCache, wire.OptionMaxAttempts, wire.OptionRetryOn, wire.OptionOnAbort}
 
-func (c *CLI) submitCommand() *cobra.Command {
+func (c commands) submitCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "submit [flags] PROGRAM [ARGUMENT]...",
 		Short: "Run a whole program on the cluster, also while you are away",
@@ -41,7 +42,6 @@ and gets the results of its finished calls. So it does if you submit it again wi
 	o := execOptions{once: true, retries: 1, run: execrun.Config{MaxArgs: 1}}
 	flags := cmd.Flags()
 	flags.SetInterspersed(false)
-	_ = flags.MarkHidden("json") // it exists
 	detach := flags.BoolP("detach", "d", false, "print the name of the run and return, as soon as the cluster has everything")
 	noRestart := flags.Bool("no-restart", false, "let the program fail if its node is lost or shut down")
 	spreads := flags.Bool("spread", false, "run the program's process pools on the cluster, as pytasks spread does")
@@ -49,19 +49,18 @@ and gets the results of its finished calls. So it does if you submit it again wi
 	addWorkersFlag(flags, &settings)
 	o.addProgramFlags(flags)
 	o.addCommonFlags(flags, slices.Concat(notForExec, notForSubmit))
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &ExitError{execrun.StatusError, &UsageError{err}} })
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
 		if err := c.configureSubmit(cmd, &o, args); err != nil {
-			return &ExitError{execrun.StatusError, err}
+			return err
 		}
 		switch {
 		case *spreads && o.run.Environment == localenv.Nodes:
-			return &ExitError{execrun.StatusError, Usagef("--spread needs your environment; leave out --environment nodes")}
+			return console.Usagef("--spread needs your environment; leave out --environment nodes")
 		case *spreads:
 			settings.Shared = o.run.Shared
 			o.run.Environment, o.run.Env = localenv.Local, append(o.run.Env, settings.Variable())
 		case settings.Workers != 0:
-			return &ExitError{execrun.StatusError, Usagef("--workers needs --spread")}
+			return console.Usagef("--workers needs --spread")
 		}
 		if *noRestart {
 			o.run.Task.Retry = &wire.Retry{MaxAttempts: 1, On: []string{}}
@@ -69,8 +68,7 @@ and gets the results of its finished calls. So it does if you submit it again wi
 		return c.runExec(cmd.Context(), o.run, func(ctx context.Context, cfg execrun.Config) (int, error) {
 			return execrun.Submit(ctx, cfg, *detach)
 		})
-	}
-	return cmd
+	})
 }
 
 // addProgramFlags adds the flags that `spread` has, too.
@@ -83,19 +81,19 @@ func (o *execOptions) addProgramFlags(flags *pflag.FlagSet) {
 }
 
 // checkProgram checks the command line of `submit` or `spread`.
-func (c *CLI) checkProgram(cmd *cobra.Command, o *execOptions, args []string) error {
+func (c commands) checkProgram(cmd *cobra.Command, o *execOptions, args []string) error {
 	first, _, isAssignment := strings.Cut(cmp.Or(args...), "=")
 	switch name := cmd.Name(); {
 	case c.JSON:
-		return Usagef("%s prints the output of the program; for JSON, use `pytasks runs show NAME --json`", name)
+		return console.Usagef("%s prints the output of the program; for JSON, use `pytasks runs show NAME --json`", name)
 	case strings.TrimSpace(first) == "":
-		return Usagef("%s needs a program, as in `pytasks %[1]s python study.py`", name)
+		return console.Usagef("%s needs a program, as in `pytasks %[1]s python study.py`", name)
 	case len(args) > 1 && isAssignment && variableName.MatchString(first):
-		return Usagef("to set a variable, write --env before %s", args[0])
+		return console.Usagef("to set a variable, write --env before %s", args[0])
 	case cmd.Flags().Changed("folder") && o.run.Folder.Path == "":
-		return Usagef("--folder needs a path; to send only the files that a command names, use `pytasks exec`")
+		return console.Usagef("--folder needs a path; to send only the files that a command names, use `pytasks exec`")
 	case cmd.Flags().Changed("run") && !isRunName(o.name):
-		return Usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
+		return console.Usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
 	}
 	return nil
 }
@@ -112,7 +110,7 @@ func variablesForCalls(env []string) string {
 }
 
 // configureSubmit completes o.run, as for `exec --once`.
-func (c *CLI) configureSubmit(cmd *cobra.Command, o *execOptions, args []string) error {
+func (c commands) configureSubmit(cmd *cobra.Command, o *execOptions, args []string) error {
 	if err := c.checkProgram(cmd, o, args); err != nil {
 		return err
 	}
@@ -128,7 +126,7 @@ func (c *CLI) configureSubmit(cmd *cobra.Command, o *execOptions, args []string)
 	return err
 }
 
-func (c *CLI) runsAttachCommand() *cobra.Command {
+func (c commands) runsAttachCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use: "attach NAME", Short: "Get the output and the files of a submitted program",
 		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
@@ -139,7 +137,7 @@ A folder gets the files once. If they conflict with it, or if it belongs to anot
 into a new folder with the name of the run.`,
 		Example: `  pytasks runs attach study`,
 	})
-	cfg := execrun.Config{WriteClient: WriteClient, Getenv: c.Getenv}
+	cfg := execrun.Config{Getenv: c.Getenv}
 	cmd.Flags().StringVar(&cfg.Folder.Path, "folder", "",
 		"put the files into this folder (default: the one that was submitted if you are in it, or the working directory)")
 	attach := c.withRun(cmd, new(string), func(ctx context.Context, api *client.Client, r *wire.Run) (err error) {
@@ -154,15 +152,11 @@ into a new folder with the name of the run.`,
 			return execrun.Attach(ctx, cfg, r)
 		})
 	}).RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
 		err := attach(cmd, args)
 		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == wire.CodeNotFound {
 			refused.Message += " Only its owner can attach to a run."
 		}
-		if _, hasStatus := errors.AsType[*ExitError](err); err != nil && !hasStatus {
-			return &ExitError{execrun.StatusError, err}
-		}
 		return err
-	}
-	return cmd
+	})
 }

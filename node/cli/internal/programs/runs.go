@@ -1,4 +1,4 @@
-package commands
+package programs
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -22,7 +23,7 @@ import (
 // maxCauses is how many groups of failures `runs show` prints.
 const maxCauses = 5
 
-func (c *CLI) runsCommand() *cobra.Command {
+func (c commands) runsCommand() *cobra.Command {
 	cmd := c.runsListCommand("runs", "List, show, attach to, cancel, retry and undo runs")
 	cmd.Long = `A run is the tasks that one program sends, such as a map in Python or "pytasks exec". Without a
 command, this lists the runs.`
@@ -30,44 +31,44 @@ command, this lists the runs.`
 		if len(args) == 0 {
 			return nil
 		}
-		return Usagef("unknown command `%s %s`%s", cmd.CommandPath(), args[0],
-			cmp.Or(suggestCommand(cmd, args[0]), "; to see a run, use `pytasks runs show NAME`"))
+		return console.Usagef("unknown command `%s %s`%s", cmd.CommandPath(), args[0],
+			cmp.Or(console.SuggestCommand(cmd, args[0]), "; to see a run, use `pytasks runs show NAME`"))
 	}
 	cmd.AddCommand(c.runsListCommand("ls", "List runs, newest first"), c.runsShowCommand(), c.runsCancelCommand(),
 		c.runsRetryCommand(), c.runsAttachCommand(), c.runsUndoCommand())
 	return cmd
 }
 
-func (c *CLI) runsListCommand(use, short string) *cobra.Command {
+func (c commands) runsListCommand(use, short string) *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: use, Short: short, Args: Exactly(), Example: `  pytasks runs ls --status RUNNING --watch`,
+		Use: use, Short: short, Args: console.Exactly(), Example: `  pytasks runs ls --status RUNNING --watch`,
 	})
 	owner := cmd.Flags().String("owner", "", "only runs of this user")
 	status := cmd.Flags().String("status", "", "only runs with this status, such as RUNNING")
-	completeFlag(cmd, "status", wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped)
+	console.CompleteFlag(cmd, "status", wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped)
 	limit := cmd.Flags().Int("limit", 50, "how many runs to show")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		filter := map[string]string{"owner": *owner, "status": strings.ToUpper(*status), "limit": strconv.Itoa(*limit)}
-		list, raw, err := api.Runs(ctx, queryOf(filter))
+		list, raw, err := api.Runs(ctx, console.QueryOf(filter))
 		if err != nil {
 			return err
 		}
 		if c.JSON {
 			return c.PrintJSON(raw)
 		}
-		table := c.table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME")
+		table := c.Table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME")
 		for _, r := range list.Items {
-			table.Row(r.Name, r.Owner, r.Status, runview.Finished(r.Calls), countOrEmpty(r.Calls.Failed),
+			table.Row(r.Name, r.Owner, r.Status, runview.Finished(r.Calls), console.CountOrEmpty(r.Calls.Failed),
 				r.StartedAt.Local().Format(time.DateTime), timeOf(&r))
 			table.Mark(0, term.LinkTo(api.RunPage(r.Owner, r.Name)))
-			table.Mark(2, statusStyle(r.Status))
+			table.Mark(2, console.StatusStyle(r.Status))
 		}
 		if list.More {
 			table.Row("There are more; raise --limit to see them.")
 		}
 		return table.Flush()
 	})
-	return c.watchable(cmd)
+	return c.Watchable(cmd)
 }
 
 func timeOf(r *wire.Run) string {
@@ -79,13 +80,13 @@ func timeOf(r *wire.Run) string {
 
 // withRun completes a command whose argument is the name of a run. It reads the run, and passes it to do. owner is
 // the value of --owner, if the command has that flag.
-func (c *CLI) withRun(
+func (c commands) withRun(
 	cmd *cobra.Command, owner *string, do func(context.Context, *client.Client, *wire.Run) error,
 ) *cobra.Command {
-	cmd.Args = Exactly("NAME")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd.Args = console.Exactly("NAME")
+	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if !isRunName(args[0]) {
-			return Usagef("%q is not the name of a run", args[0])
+			return console.Usagef("%q is not the name of a run", args[0])
 		}
 		r, err := api.Run(ctx, *owner, args[0])
 		if err != nil {
@@ -94,7 +95,7 @@ func (c *CLI) withRun(
 		return do(ctx, api, r)
 	})
 	return c.CompleteFirst(cmd, func(ctx context.Context, api *client.Client) (words []string, err error) {
-		list, _, err := api.Runs(ctx, queryOf(map[string]string{"owner": *owner}))
+		list, _, err := api.Runs(ctx, console.QueryOf(map[string]string{"owner": *owner}))
 		for _, r := range list.Items {
 			words = append(words, term.Printable(r.Name)+"\t"+r.Status)
 		}
@@ -111,20 +112,20 @@ func runOwnerFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("owner", "", "the user whose run it is (default: you)")
 }
 
-func (c *CLI) runsShowCommand() *cobra.Command {
+func (c commands) runsShowCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use: "show NAME", Short: "Show how far a run is, where its time went, and its failures",
 		Example: `  pytasks runs show search-3fa2c1d0 --watch`, SuggestFor: []string{"get"},
 	})
-	return c.watchable(c.withRun(cmd, runOwnerFlag(cmd), c.showRunDetails))
+	return c.Watchable(c.withRun(cmd, runOwnerFlag(cmd), c.showRunDetails))
 }
 
-func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Run) error {
-	timeline, err := api.Timeline(ctx, r.Name, queryOf(map[string]string{"owner": r.Owner, "width": "0"}))
+func (c commands) showRunDetails(ctx context.Context, api *client.Client, r *wire.Run) error {
+	timeline, err := api.Timeline(ctx, r.Name, console.QueryOf(map[string]string{"owner": r.Owner, "width": "0"}))
 	if err != nil {
 		return err
 	}
-	found, err := api.Failures(ctx, queryOf(map[string]string{
+	found, err := api.Failures(ctx, console.QueryOf(map[string]string{
 		"run": r.Name, "owner": r.Owner, "retried": "false", "since": r.StartedAt.Format(time.RFC3339Nano),
 	}))
 	if err != nil {
@@ -141,7 +142,7 @@ func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		return c.PrintJSON(all)
 	}
 	used := runview.Usage(&r.Usage)
-	table := c.details(r.Status, [][2]string{
+	table := c.Details(r.Status, [][2]string{
 		{"name", r.Name},
 		{"owner", r.Owner},
 		{"status", r.Status},
@@ -163,13 +164,13 @@ func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		table.Row("kept until", r.KeptUntil.Local().Format(time.DateTime)+how)
 	}
 	if r.DeletedEarly > 0 {
-		table.Row("deleted early", Plural(r.DeletedEarly, "task")+", to make room")
+		table.Row("deleted early", console.Plural(r.DeletedEarly, "task")+", to make room")
 	}
 	for _, note := range timeline.Notes {
 		table.Row("note", note)
 	}
 	for _, g := range found.Failures[:min(len(found.Failures), maxCauses)] {
-		table.Row("failure", fmt.Sprintf("%s of %s: %s", Plural(g.Count, "task"), g.Type, g.Error.String()))
+		table.Row("failure", fmt.Sprintf("%s of %s: %s", console.Plural(g.Count, "task"), g.Type, g.Error.String()))
 		example := "task " + g.Task
 		if t, err := api.Task(ctx, g.Task, 0); err == nil { // it may have been deleted since
 			example = failedCall(t) + ", " + example
@@ -180,7 +181,7 @@ func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		table.Row("more failures",
 			"pytasks task failures --run "+cmdline.Quote(r.Name)+" --owner "+cmdline.Quote(r.Owner))
 	}
-	table.Row("page", c.pageHint(api.RunPage(r.Owner, r.Name)))
+	table.Row("page", c.PageHint(api.RunPage(r.Owner, r.Name)))
 	return table.Flush()
 }
 
@@ -191,21 +192,21 @@ func failedCall(t *client.Task) string {
 	}
 	var job struct{ Command string }
 	if strings.HasPrefix(t.Type, "exec.call.") && json.Unmarshal(t.Args, &job) == nil {
-		return Truncate(job.Command)
+		return console.Truncate(job.Command)
 	}
-	return Truncate(string(withoutMessage(t.Args)))
+	return console.Truncate(string(runview.WithoutMessage(t.Args)))
 }
 
 // confirmRun asks whether to change a run, unless yes is set.
-func (c *CLI) confirmRun(r *wire.Run, question string, yes bool) error {
+func (c commands) confirmRun(r *wire.Run, question string, yes bool) error {
 	if yes {
 		return nil
 	}
-	return c.ask(term.Printable(fmt.Sprintf("%s is %s: %s. %s", r.Name, r.Status,
+	return c.Confirm(term.Printable(fmt.Sprintf("%s is %s: %s. %s", r.Name, r.Status,
 		cmp.Or(runview.Counts(r.Calls), "no calls"), question)))
 }
 
-func (c *CLI) runsCancelCommand() *cobra.Command {
+func (c commands) runsCancelCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use: "cancel NAME", Short: "Cancel a run, and stop its program",
 		Long: `Cancel the unfinished tasks of a run, after asking for confirmation. Tasks that its program sends later
@@ -221,11 +222,11 @@ are cancelled, too, and the program stops with an error.`,
 		if err != nil {
 			return err
 		}
-		return c.PrintEither(answer, "cancelled %s, with %s\n", term.Printable(r.Name), Plural(answer.Cancelled, "task"))
+		return c.PrintEither(answer, "cancelled %s, with %s\n", term.Printable(r.Name), console.Plural(answer.Cancelled, "task"))
 	})
 }
 
-func (c *CLI) runsRetryCommand() *cobra.Command {
+func (c commands) runsRetryCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use: "retry NAME", Short: "Run the failed and cancelled tasks of a run again",
 		Long: `Queue the failed and cancelled tasks of one of your runs again, after asking for confirmation. To run
@@ -242,7 +243,7 @@ the calls that its program has never sent, start the program again.`,
 			return err
 		}
 		c.PrintWarnings(answer.Warnings)
-		failures := []error{c.PrintEither(answer, "queued %s again\n", Plural(answer.Retried, "task"))}
+		failures := []error{c.PrintEither(answer, "queued %s again\n", console.Plural(answer.Retried, "task"))}
 		for _, t := range answer.Skipped {
 			failures = append(failures, fmt.Errorf("task %s: %s", t.ID, t.Message))
 		}

@@ -1,18 +1,19 @@
-package commands
+package programs
 
 import (
 	"fmt"
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
 )
 
-func (c *CLI) runsUndoCommand() *cobra.Command {
+func (c commands) runsUndoCommand() *cobra.Command {
 	return c.ClientFlags(&cobra.Command{
-		Use: "undo NAME", Short: "Take back what a run has done to your folder", Args: Exactly("NAME"),
+		Use: "undo NAME", Short: "Take back what a run has done to your folder", Args: console.Exactly("NAME"),
 		Long: `Bring back the files that a run has replaced or deleted on this machine in the last 30 days, and remove
 those that it has added. If you have changed one of them since, nothing is replaced: the old files go into
 the folder NAME.before.
@@ -22,8 +23,8 @@ command needs no cluster.`,
 		Example: `  pytasks runs undo study`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			folder, err := localfolder.Open(cmd.Context(), localfolder.Option{}, userpython.Config{
-				Python: userpython.Find(".", c.Getenv), WriteClient: WriteClient,
-				Say: func(line string) { fmt.Fprintln(c.Err, term.Printable(line)) },
+				Python: userpython.Find(".", c.Getenv),
+				Say:    func(line string) { fmt.Fprintln(c.Err, term.Printable(line)) },
 			})
 			if err != nil {
 				return err

@@ -1,4 +1,4 @@
-package commands
+package programs
 
 import (
 	"cmp"
@@ -23,6 +23,7 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/execrun"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/localfolder"
@@ -42,7 +43,7 @@ const noTimeout = "8760h"
 
 // execOptions are the flags of `exec`.
 type execOptions struct {
-	taskOptions
+	console.TaskOptions
 	run execrun.Config
 
 	argFiles, inputs, env, data             []string
@@ -57,7 +58,7 @@ var notForExec = []int{
 	wire.OptionID, wire.OptionRelease, wire.OptionTags, wire.OptionDelay, wire.OptionETA, wire.OptionRun,
 }
 
-func (c *CLI) execCommand() *cobra.Command {
+func (c commands) execCommand() *cobra.Command {
 	var o execOptions
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "exec [flags] COMMAND [::: ARGUMENT... | :::: FILE...]...",
@@ -88,7 +89,6 @@ if pytasks itself fails.`,
 	})
 	flags := cmd.Flags()
 	flags.SetInterspersed(false)
-	_ = flags.MarkHidden("json") // it exists
 	flags.StringArrayVarP(&o.argFiles, "arg-file", "a", nil, "read arguments from this file, one in each line; - is stdin")
 	flags.StringVar(&o.array, "array", "", "use these numbers as arguments, such as 1-100, 0-20:5 or 1,4,7-9")
 	flags.BoolVarP(&o.null, "null", "0", false, "NUL separates the arguments in files and stdin")
@@ -109,7 +109,7 @@ if pytasks itself fails.`,
 	flags.StringVarP(&o.replace, "replace", "I", "", "use this text as the placeholder, instead of {}")
 	flags.BoolVarP(&o.quote, "quote", "q", false, "the words are a program and its arguments, not shell code")
 	flags.IntVarP(&o.run.Jobs, "jobs", "j", 0, "run at most this many commands at once (default: all that fit)")
-	rewriteFlag(flags.Lookup("jobs"), func(text string) (string, error) {
+	console.RewriteFlag(flags.Lookup("jobs"), func(text string) (string, error) {
 		if strings.Trim(text, "0123456789") != "" { // in GNU parallel, +2 and 50% depend on the CPUs
 			return "", errors.New("use a whole number without a sign")
 		}
@@ -138,15 +138,13 @@ if pytasks itself fails.`,
 		return pflag.NormalizedName(cmp.Or(other[name], name))
 	})
 	o.addCommonFlags(flags, notForExec)
-	rewriteFlag(flags.Lookup("limit"), refuseLimitCommand)
-	cmd.SetFlagErrorFunc(execFlagError)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	console.RewriteFlag(flags.Lookup("limit"), refuseLimitCommand)
+	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
 		if err := c.configureExec(cmd, &o, args); err != nil {
-			return &ExitError{execrun.StatusError, err}
+			return err
 		}
 		return c.runExec(cmd.Context(), o.run, execrun.Run)
-	}
-	return cmd
+	})
 }
 
 // addCommonFlags adds the flags that `submit` and `spread` have, too. without are the task options that get none.
@@ -155,14 +153,7 @@ func (o *execOptions) addCommonFlags(flags *pflag.FlagSet, without []int) {
 	flags.StringArrayVar(&o.data, "data", nil, "also send this folder, which commands only read; can be repeated; "+
 		`"" sends none (default: data under [tool.pytasks] in pyproject.toml)`)
 	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
-	for _, option := range wire.OptionsIn(wire.InFlag) {
-		if option.In&wire.InBody != 0 && !slices.ContainsFunc(without, func(i int) bool {
-			return wire.OptionTable[i].Name == option.Name
-		}) {
-			value := addOptionFlag(flags, option)
-			o.options = append(o.options, optionFlag{option, flags.Lookup(option.Flag()), value})
-		}
-	}
+	o.AddFlags(flags, wire.InBody, without...)
 	flags.Lookup("timeout").Usage += " (default: no limit)"
 }
 
@@ -175,44 +166,36 @@ func refuseLimitCommand(text string) (string, error) {
 	return text, nil
 }
 
-// execFlagError has no suggestions for unknown flags, because most are options of GNU parallel and not mistakes.
-func execFlagError(_ *cobra.Command, err error) error {
-	if _, unknown := errors.AsType[*pflag.NotExistError](err); unknown {
-		err = fmt.Errorf("%w; pytasks exec has only some options of GNU parallel", err)
-	}
-	return &ExitError{execrun.StatusError, &UsageError{err}}
-}
-
 // configureExec completes o.run.
-func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) error {
-	task, err := o.submission("")
+func (c commands) configureExec(cmd *cobra.Command, o *execOptions, args []string) error {
+	task, err := o.Submission("")
 	switch {
 	case err != nil:
 		return err
 	case c.JSON:
-		return Usagef("exec prints the output of the commands; for a table of their results, use --joblog")
+		return console.Usagef("exec prints the output of the commands; for a table of their results, use --joblog")
 	case o.run.Jobs > wire.MaxRunning:
-		return Usagef("--jobs: use a number from 1 to %d, or 0 for no limit", wire.MaxRunning)
+		return console.Usagef("--jobs: use a number from 1 to %d, or 0 for no limit", wire.MaxRunning)
 	case o.run.Jobs > 0 && task.Limit != nil:
-		return Usagef("use only one of --jobs and --limit")
+		return console.Usagef("use only one of --jobs and --limit")
 	case slices.ContainsFunc(o.run.Shared, func(dir string) bool { return !path.IsAbs(dir) }):
-		return Usagef("--shared needs an absolute path, such as /data")
+		return console.Usagef("--shared needs an absolute path, such as /data")
 	case o.retries < 1 || o.retries > wire.MaxAttempts:
-		return Usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
+		return console.Usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
 	case cmd.Flags().Changed("retries") && cmd.Flags().Changed("max-attempts"):
-		return Usagef("use only one of --retries and --max-attempts")
+		return console.Usagef("use only one of --retries and --max-attempts")
 	case cmd.Flags().Changed("run") && !isRunName(o.name):
-		return Usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
+		return console.Usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
 	case o.run.MaxArgs < 1:
-		return Usagef("--max-args: use a number from 1")
+		return console.Usagef("--max-args: use a number from 1")
 	case cmd.Flags().Changed("header") && o.header != ":":
-		return Usagef("only --header : is supported, which takes the names from the first line")
+		return console.Usagef("only --header : is supported, which takes the names from the first line")
 	case o.header != "" && o.run.MaxArgs > 1:
-		return Usagef("use only one of --header and --max-args: a {NAME} would stand only for the first of the lines")
+		return console.Usagef("use only one of --header and --max-args: a {NAME} would stand only for the first of the lines")
 	case o.header != "" && o.replace != "":
-		return Usagef("use only one of --header and -I")
+		return console.Usagef("use only one of --header and -I")
 	case cmd.Flags().Changed("colsep") && o.colsep == "":
-		return Usagef("--colsep needs a separator")
+		return console.Usagef("--colsep needs a separator")
 	}
 	if task.Timeout == "" || task.Timeout == "0s" {
 		task.Timeout = noTimeout
@@ -238,11 +221,11 @@ func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 	if err := o.chooseFolder(cmd.Flags()); err != nil {
 		return err
 	}
-	o.run.Umask = umask()
+	o.run.Umask = localfile.Umask()
 	if dir, err := os.UserCacheDir(); err == nil {
 		o.run.CacheDir = filepath.Join(dir, "pytasks", "exec")
 	}
-	o.run.API, err = c.client()
+	o.run.API, err = c.Client()
 	return err
 }
 
@@ -250,7 +233,7 @@ func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
 	folder, sendsNothing := &o.run.Folder, flags.Changed("folder") && o.run.Folder.Path == ""
 	var project localfolder.Option
-	if o.run.WriteClient = WriteClient; !sendsNothing {
+	if !sendsNothing {
 		project, err = localfolder.OfProject(localfile.Native(o.run.Dir))
 	}
 	if folder.Data, folder.DataFile = project.Data, project.DataFile; !flags.Changed("folder") {
@@ -262,7 +245,7 @@ func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
 		}
 	}
 	if folder.Data != nil && sendsNothing {
-		return Usagef(`--data needs a folder for the commands to work in; remove --folder=""`)
+		return console.Usagef(`--data needs a folder for the commands to work in; remove --folder=""`)
 	} else if folder.Data != nil && folder.Path == "" {
 		folder.Path, folder.File = localfile.Native(o.run.Dir), folder.DataFile
 	}
@@ -270,22 +253,22 @@ func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
 		switch {
 		case o.run.Folder.Path == "" || !flags.Changed(name):
 		case o.run.Folder.File != "":
-			return Usagef(`--%s does not work with the folder that %s sets; add --folder="" to send none`,
+			return console.Usagef(`--%s does not work with the folder that %s sets; add --folder="" to send none`,
 				name, o.run.Folder.File)
 		case !flags.Changed("folder"):
-			return Usagef("use only one of --data and --%s", name)
+			return console.Usagef("use only one of --data and --%s", name)
 		default:
-			return Usagef("use only one of --folder and --%s", name)
+			return console.Usagef("use only one of --folder and --%s", name)
 		}
 	}
 	return err
 }
 
 // readExecCommand reads the command and its arguments.
-func (c *CLI) readExecCommand(cmd *cobra.Command, o *execOptions, args []string) error {
+func (c commands) readExecCommand(cmd *cobra.Command, o *execOptions, args []string) error {
 	words, sources, err := o.sources(cmd, args)
 	if err != nil {
-		return &UsageError{err}
+		return &console.UsageError{Err: err}
 	}
 	for _, word := range args[min(1, len(args)):] {
 		name, _, _ := strings.Cut(strings.TrimPrefix(word, "--"), "=")
@@ -298,16 +281,16 @@ func (c *CLI) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 	}}
 	switch hasInput := cmdline.IsPipeOrFile(c.In); {
 	case o.once && len(sources) > 0:
-		return Usagef("--once takes no arguments")
+		return console.Usagef("--once takes no arguments")
 	case len(words) == 0 && (o.once || len(sources) == 0 && !hasInput):
-		return Usagef("%s needs a command", cmd.CommandPath())
+		return console.Usagef("%s needs a command", cmd.CommandPath())
 	case o.once && hasInput:
 		o.run.Stdin = stdin
 	case o.once || len(sources) > 0:
 	case hasInput:
 		sources = []cmdline.Source{{File: "-"}}
 	case cmdline.HasPlaceholder(strings.Join(words, " ")) || o.replace != "":
-		return Usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
+		return console.Usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
 			"or use --once if it is text")
 	}
 	options := cmdline.Options{Quote: o.quote, Replace: o.replace, Warn: c.Warn}
@@ -320,17 +303,17 @@ func (c *CLI) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 	}
 	if runtime.GOOS == "windows" {
 		if words, err = o.fromWindows(windows, words, sources); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
 	}
 	o.run.Command = strings.Join(words, " ")
 	if o.run.Template, err = cmdline.Parse(words, options); err != nil {
-		return &UsageError{err}
+		return &console.UsageError{Err: err}
 	}
 	for _, text := range o.inputs {
 		t, err := cmdline.ParsePath(localfile.Portable(text), options)
 		if err != nil {
-			return Usagef("--input: %w", err)
+			return console.Usagef("--input: %w", err)
 		}
 		o.run.Inputs = append(o.run.Inputs, t)
 	}
@@ -369,7 +352,7 @@ func (o *execOptions) readRows(sources []cmdline.Source, stdin io.Reader, option
 	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, SkipsBlank: o.skipBlank, Warn: options.Warn}
 	if o.colsep != "" || o.csv || o.header != "" {
 		if reader.Table, err = cmdline.NewTable(o.colsep, o.csv, o.header != ""); err != nil {
-			return &UsageError{err}
+			return &console.UsageError{Err: err}
 		}
 	}
 	for i := range sources {
@@ -424,7 +407,7 @@ var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
 // execEnv returns the variables of --env, those for offline mode, and those that decide how programs sort and format
 // text and times.
-func (c *CLI) execEnv(flags []string) (env, locale []string, err error) {
+func (c commands) execEnv(flags []string) (env, locale []string, err error) {
 	if zone := c.Getenv("TZ"); zone != "" {
 		env = append(env, "TZ="+zone)
 	}
@@ -444,11 +427,11 @@ func (c *CLI) execEnv(flags []string) (env, locale []string, err error) {
 	for _, text := range flags {
 		name, _, hasValue := strings.Cut(text, "=")
 		if !variableName.MatchString(name) || name == "_" {
-			return nil, nil, Usagef("--env %q: write NAME or NAME=VALUE, once for each variable", name)
+			return nil, nil, console.Usagef("--env %q: write NAME or NAME=VALUE, once for each variable", name)
 		}
 		if !hasValue {
 			if _, isSet := os.LookupEnv(name); !isSet && c.Getenv(name) == "" {
-				return nil, nil, Usagef("--env %s: the variable is not set; export it, or write %[1]s=VALUE", name)
+				return nil, nil, console.Usagef("--env %s: the variable is not set; export it, or write %[1]s=VALUE", name)
 			}
 			text += "=" + c.Getenv(name)
 		}
@@ -466,7 +449,7 @@ func isPipe(w io.Writer) bool {
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
-func (c *CLI) runExec(ctx context.Context, cfg execrun.Config, run func(context.Context, execrun.Config) (int, error)) error {
+func (c commands) runExec(ctx context.Context, cfg execrun.Config, run func(context.Context, execrun.Config) (int, error)) error {
 	// The commands must be cancelled if the terminal closes, or if the reader of the output has had enough.
 	if !signal.Ignored(syscall.SIGHUP) {
 		var stop context.CancelFunc
@@ -477,9 +460,9 @@ func (c *CLI) runExec(ctx context.Context, cfg execrun.Config, run func(context.
 	signal.Notify(brokenPipe, syscall.SIGPIPE)
 	defer signal.Stop(brokenPipe)
 
-	bar := c.progressBar("preparing")
+	bar := c.ProgressBar("preparing")
 	defer bar.Close()
-	cfg.Stdout, cfg.Stderr, cfg.Bar, cfg.PageHint = c.Out, bar.Above(c.Err), bar, c.pageHint
+	cfg.Stdout, cfg.Stderr, cfg.Bar, cfg.PageHint = c.Out, bar.Above(c.Err), bar, c.PageHint
 	if term.Of(c.Out) != nil {
 		cfg.Stdout = bar.Above(c.Out)
 	}
@@ -488,15 +471,13 @@ func (c *CLI) runExec(ctx context.Context, cfg execrun.Config, run func(context.
 	status, err := run(ctx, cfg)
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return &ExitError{exitInterrupted, err}
+		return &console.ExitError{Code: exitInterrupted, Err: err}
 	case errors.Is(err, execrun.ErrOutputClosed):
-		return &ExitError{exitBrokenPipe, nil}
-	case err != nil:
-		return &ExitError{execrun.StatusError, err}
-	case status != 0:
-		return &ExitError{status, nil}
+		return &console.ExitError{Code: exitBrokenPipe}
+	case err == nil && status != 0:
+		return &console.ExitError{Code: status}
 	}
-	return nil
+	return err
 }
 
 // workingDir returns the working directory without links, as the nodes know it.
