@@ -291,7 +291,7 @@ func (s *State) ExplainAfter(t *Task) *Explanation {
 		return nil
 	}
 	e := new(Explanation)
-	var names []string
+	kind, names := "task", []string{}
 	for i := 0; i < len(w.awaits) && len(names) < explainedIDs; i++ {
 		id := w.awaits[i].id
 		if id.finished {
@@ -301,14 +301,16 @@ func (s *State) ExplainAfter(t *Task) *Explanation {
 		if other, err := s.taskByID(id.id); err == nil && (other == nil || other.Owner != id.owner) {
 			name += " (not submitted yet)"
 			e.Advice = "Only tasks of the same user count. If a task will never be submitted, cancel this one."
+		} else if other.GetProgram() {
+			kind, name = "run", other.Run
 		}
 		names = append(names, name)
 	}
 	if more := w.open - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
 	}
-	if e.Reason = "waits for task " + names[0]; len(w.awaits) > 1 {
-		e.Reason = fmt.Sprintf("waits for %d of %d tasks: %s", w.open, len(w.awaits), strings.Join(names, ", "))
+	if e.Reason = "waits for " + kind + " " + names[0]; len(w.awaits) > 1 {
+		e.Reason = fmt.Sprintf("waits for %d of %d %ss: %s", w.open, len(w.awaits), kind, strings.Join(names, ", "))
 	}
 	return e
 }

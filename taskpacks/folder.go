@@ -103,6 +103,8 @@ type WholeSaver interface {
 	// SaveWhole is Save. The files in w keep their last whole versions, and their content gets the paths in aside. That is
 	// nil if nothing has changed since the last save.
 	SaveWhole(ctx context.Context, pids []int, w Writes) (save []File, aside []string, err error)
+	// Inherit applies Call.Earlier before Restore. These files do not count as changes.
+	Inherit(ctx context.Context, saves [][]File) error
 }
 
 // FolderPlace says where a FolderCopy is.

@@ -95,6 +95,8 @@ type Call struct {
 	// Run is the name of the task's run, or "". Output is nil unless the task is the submitted program of that.
 	Run    string
 	Output *transcript.Transcript
+	// Earlier has the last saves of the programs with whose files a program starts, in their order. Files opens them.
+	Earlier [][]File
 
 	// Concurrency is how many calls may share CPU, Memory and GPUs with this one, including itself. 0
 	// means that they are its own.

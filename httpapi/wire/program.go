@@ -1,5 +1,7 @@
 package wire
 
+import "time"
+
 // The values of OutputPart.Stream.
 const (
 	OutputStdout     = "stdout"
@@ -28,13 +30,20 @@ type OutputPart struct {
 // ProgramFilesName is the file of a submitted program's task that has its ProgramFiles.
 const ProgramFilesName = "pytasks-files.json"
 
+// MaxProgramFiles limits ProgramFiles.Files.
+const MaxProgramFiles = 10_000
+
+// CommitVariable has Run.Commit in the environment of a submitted program.
+const CommitVariable = "PYTASKS_COMMIT"
+
 // ProgramFiles lists the files that a submitted program has written in its folder.
 type ProgramFiles struct {
 	Root  string        `json:"root"` // the folder, on the machine that has submitted it
 	Dir   string        `json:"dir"`  // the working directory there
 	Count int           `json:"count"`
 	Bytes int64         `json:"bytes"`
-	Files []ProgramFile `json:"files,omitempty"` // the first 1,000
+	Files []ProgramFile `json:"files,omitempty"` // the MaxProgramFiles newest ones, by path
+	Parts []File        `json:"parts,omitempty"` // the pieces of the stream that has their content; not in saves of 0.5.0
 	// Sample has some files of the submitted folder, by which a copy of that can be recognized. Size and SHA256 are those
 	// of each file's first block.
 	Sample []ProgramFile `json:"sample,omitempty"`
@@ -45,4 +54,14 @@ type ProgramFile struct {
 	Path   string `json:"path"`
 	Size   int64  `json:"size"`
 	SHA256 string `json:"sha256,omitempty"`
+
+	Modified time.Time      `json:"modified,omitzero"`
+	Blocks   []ProgramBlock `json:"blocks,omitempty"`
+}
+
+// ProgramBlock is up to 4 MiB of a ProgramFile.
+type ProgramBlock struct {
+	SHA256 string `json:"sha256"`
+	Size   int64  `json:"size"`
+	Offset int64  `json:"offset"` // in the stream of ProgramFiles.Parts
 }

@@ -19,6 +19,9 @@ const (
 	RunStopped   = "STOPPED" // its program has gone before it sent all calls
 )
 
+// RunWaiting selects the runs with Run.Waiting in a list. Their status is RunRunning.
+const RunWaiting = "WAITING"
+
 // Run is the tasks of one user that have the same option run.
 type Run struct {
 	Name      string    `json:"name"`
@@ -27,12 +30,15 @@ type Run struct {
 	Types     []string  `json:"types" doc:"The first three task types of its calls."`
 	Starts    int       `json:"starts,omitempty" doc:"How often a program has started it in order to resume it. All other fields are about the latest start."`
 	Program   string    `json:"program,omitempty" doc:"The id of the task of its latest submitted program."`
+	Command   string    `json:"command,omitempty" doc:"The first 1,000 characters of the submitted program's command, if that has made the latest start."`
+	Commit    string    `json:"commit,omitempty" doc:"The git commit of a named run or a submitted program, with -dirty if the tree had changes."`
+	Waiting   bool      `json:"waiting,omitempty" doc:"The status is RUNNING, but its submitted program has yet to start, or to start again."`
 	Calls     RunCounts `json:"calls"`
 	Subtasks  RunCounts `json:"subtasks" doc:"The tasks that are not calls of the program, such as those that its calls submit."`
 	StartedAt time.Time `json:"started_at"`
 	Seconds   float64   `json:"seconds" doc:"How long it has been running, or how long it took."`
 	Left      float64   `json:"seconds_left,omitempty" doc:"An estimate. Absent unless it runs, and the total is known."`
-	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs."`
+	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs and waiting programs."`
 	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; the peaks are the highest."`
 
 	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay. Once it is fetched, or below cluster level 6, they stay only if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`
@@ -81,6 +87,7 @@ type RunList struct {
 // RunReport is the body of PUT /runs/:name. It has what only the program knows. Each report replaces the last one.
 type RunReport struct {
 	Start     bool    `json:"start,omitempty" doc:"The program starts, or starts again: the counts begin at 0, and the run is no longer cancelled."`
+	Commit    string  `json:"commit,omitempty" doc:"With start: see the run. The first 100 characters count. Ignored below cluster level 6."`
 	Total     int     `json:"total,omitempty" doc:"How many calls it has, including those that it has not sent; 0 if it does not know."`
 	Reused    int     `json:"reused,omitempty" doc:"How many results it has taken from earlier starts."`
 	Failed    int     `json:"failed,omitempty" doc:"How many calls have failed without a task."`

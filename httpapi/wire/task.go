@@ -83,7 +83,7 @@ type Task struct {
 	Parent       string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
 	After        []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`
 	AfterCount   int      `json:"after_count,omitempty" doc:"How many ids after has in all."`
-	Inputs       []string `json:"inputs,omitempty" doc:"The first 100 ids of the tasks whose results it takes. Not in lists."`
+	Inputs       []string `json:"inputs,omitempty" doc:"The first 100 ids of the tasks whose results it takes; for a submitted program, all. Not in lists."`
 	InputCount   int      `json:"input_count,omitempty" doc:"How many inputs it has in all."`
 	FailedInput  string   `json:"failed_input,omitempty" doc:"With the reason input_failed: the task where the failure began."`
 	Readers      int      `json:"readers,omitempty" doc:"The result is an intermediate value for this many tasks."`

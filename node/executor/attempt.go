@@ -227,7 +227,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },
-		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, Output: a.output,
+		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, Output: a.output, Earlier: a.inputs.saves,
 	})
 	if log.end(); a.output != nil {
 		a.output.End()

@@ -2,10 +2,13 @@ package executor
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -32,6 +35,22 @@ func (e *Executor) loadFolder(ctx context.Context, a *attempt) (err error) {
 	}
 	a.wrongInput = fmt.Errorf("the folder did not arrive on node %s: %w", e.cfg.Node, err)
 	return nil
+}
+
+// addEarlierSaves lets a program read what the programs among its inputs have changed in their folders.
+func (a *attempt) addEarlierSaves() {
+	for i := 0; i < len(a.inputs.list) && a.task.Program; i++ {
+		var save []taskpacks.File
+		for _, f := range a.inputs.list[i].Files {
+			if f.Type == taskpacks.ChangesType || f.Name == wire.ProgramFilesName {
+				a.files = append(slices.Clip(a.files), f)
+				save = append(save, taskpacks.File{Digest: hex.EncodeToString(f.Blob.Digest), Name: f.Name})
+			}
+		}
+		if len(save) > 0 && save[len(save)-1].Name == wire.ProgramFilesName {
+			a.inputs.saves = append(a.inputs.saves, save)
+		}
+	}
 }
 
 // withChanges adds to an outcome what the code has changed in its folder.

@@ -45,8 +45,9 @@ type Values interface {
 // inputs are those of one attempt. The zero value has none.
 type inputs struct {
 	list     []*fsm.Input
-	held     map[string]bool // digests of their blobs that are among the values
-	depth    uint32          // the highest of the list
+	held     map[string]bool    // digests of their blobs that are among the values
+	depth    uint32             // the highest of the list
+	saves    [][]taskpacks.File // see taskpacks.Call.Earlier
 	releases []func()
 	lost     []*fsm.LostInput // those that have to be made again
 }

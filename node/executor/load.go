@@ -78,6 +78,7 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 		err = e.loadSaved(ctx, a)
 	}
 	if err == nil {
+		a.addEarlierSaves()
 		err = e.loadFiles(ctx, a)
 	}
 	if err == nil && a.task.Folder != nil {

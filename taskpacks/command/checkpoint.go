@@ -155,7 +155,7 @@ func (r *resumable) prepare(ctx context.Context, p *process.Program) (*os.File, 
 	}
 	if r.submitted != nil {
 		if err := r.submitted.begin(ctx, r.own, &saved, p); err != nil {
-			return nil, fmt.Errorf("restore the last save: %w", err)
+			return nil, fmt.Errorf("prepare the folder: %w", err)
 		}
 		r.hasSaved = saved.Program.HasCheckpoint
 	}

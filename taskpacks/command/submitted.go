@@ -25,6 +25,8 @@ const (
 	// The first save comes after firstSave. The time between saves then doubles up to saveEvery, or is saveCost times as
 	// long as the last one has taken.
 	firstSave, saveEvery, saveCost = time.Second, 10 * time.Second, 20
+	// showAfter is how long a save may wait before the files are stored for those who watch.
+	showAfter = 2 * time.Second
 	// clientDir is beside checkpointDir. The Python client notes there what must fit the saved folder.
 	clientDir = "client"
 )
@@ -41,6 +43,8 @@ type programState struct {
 
 	// Earlier, unless it is nil, has the folders for a restart, because the files in Changes do not fit each other.
 	Earlier *programState `json:"earlier,omitempty"`
+	// Newer is like Changes, but only for those who watch the program. A restart could not use it.
+	Newer []taskpacks.File `json:"newer,omitempty"`
 }
 
 // submitted is one attempt of a program.
@@ -63,9 +67,13 @@ type submitted struct {
 func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p *process.Program) error {
 	if len(s.call.Saved) > 0 {
 		s.checkpoint, s.state = saved.Folder, saved.Program
+		s.state.Newer = nil
 	}
 	if e := s.state.Earlier; e != nil {
 		s.state.Time, s.state.Changes, s.state.Aside, s.state.Client, s.state.Earlier = e.Time, e.Changes, e.Aside, e.Client, nil
+	}
+	if err := s.inherit(ctx); err != nil {
+		return fmt.Errorf("start with the files of the earlier programs: %w", err)
 	}
 	s.client = &workdir{Folder: own.Folder, store: own.store, dir: clientDir}
 	if err := errors.Join(own.Root.Mkdir(clientDir, 0o755), s.client.fill(ctx, &s.state.Client)); err != nil {
@@ -100,6 +108,16 @@ func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p 
 	}
 	s.call.Output.Add(transcript.Restart, []byte(text))
 	return nil
+}
+
+func (s *submitted) inherit(ctx context.Context) error {
+	switch {
+	case len(s.call.Earlier) == 0:
+		return nil
+	case s.folder == nil:
+		return taskpacks.Permanent(errors.New("this one uses its folder in place; attach to their runs there, and submit again without --after"))
+	}
+	return s.folder.Inherit(ctx, s.call.Earlier)
 }
 
 // tell adds a notice to the transcript, unless it is empty.
@@ -142,7 +160,7 @@ func (w printer) Write(p []byte) (int, error) {
 
 // saveRegularly runs until ctx ends. If the program is in the middle of a file, a save waits for up to another interval.
 func (s *submitted) saveRegularly(ctx context.Context) {
-	hasWarned := false
+	hasWarned, showAt := false, time.Now()
 	for interval, pause, waited := firstSave, firstSave, time.Duration(0); ; {
 		select {
 		case <-time.After(pause):
@@ -156,6 +174,9 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 					"(mode \"a\", >> or tee -a). Otherwise, run $PYTASKS_SAVE at moments when your files are whole")
 				hasWarned = true
 			}
+			if waited >= showAfter && time.Now().After(showAt) {
+				showAt = time.Now().Add(max(saveEvery, saveCost*s.saveNewer(ctx)))
+			}
 			pause = max(firstSave/2, saveCost*took)
 			waited += pause
 			continue
@@ -166,6 +187,23 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 		interval = max(min(2*interval, saveEvery), saveCost*took)
 		pause, waited, hasWarned = interval, 0, err != nil
 	}
+}
+
+// saveNewer stores programState.Newer, and returns how long it has stopped the program. Errors only delay the next one.
+func (s *submitted) saveNewer(ctx context.Context) (took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next, began, err := snapshot{Folder: s.checkpoint, Program: s.state}, time.Now(), taskpacks.ErrBeingWritten
+	s.writes.freeze(func(pids []int) {
+		if writes, isAlive := s.writes.look(pids); isAlive {
+			next.Program.Newer, _, err = s.folder.SaveWhole(ctx, pids, writes)
+		}
+	})
+	took = time.Since(began)
+	if err == nil && !slices.Equal(next.Program.Newer, s.state.Newer) && ctx.Err() == nil && taskpacks.Save(ctx, &next) == nil {
+		s.state = next.Program
+	}
+	return took
 }
 
 func (s *submitted) hasCheckpoint() bool {
@@ -230,7 +268,7 @@ func (s *submitted) saveFolder(
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Equal(changes, state.Changes) {
+	if state.Newer = nil; !slices.Equal(changes, state.Changes) {
 		state.Changes, state.Time, state.Aside = changes, began.UTC(), describeAside(aside)
 	}
 	err = s.client.WalkIn(clientDir, func(name string, info fs.FileInfo) error {

@@ -16,12 +16,13 @@
 package record
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 )
 
 const (
@@ -2039,6 +2040,7 @@ type RunReport struct {
 	Fetched bool `protobuf:"varint,5,opt,name=fetched,proto3" json:"fetched,omitempty"`
 	// With fetched: the user has only the output and the files of this submitted program. See Run.program_task.
 	ProgramTask   string `protobuf:"bytes,6,opt,name=program_task,json=programTask,proto3" json:"program_task,omitempty"`
+	Commit        string `protobuf:"bytes,7,opt,name=commit,proto3" json:"commit,omitempty"` // with start_id; see Run.commit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2111,6 +2113,13 @@ func (x *RunReport) GetFetched() bool {
 func (x *RunReport) GetProgramTask() string {
 	if x != nil {
 		return x.ProgramTask
+	}
+	return ""
+}
+
+func (x *RunReport) GetCommit() string {
+	if x != nil {
+		return x.Commit
 	}
 	return ""
 }
@@ -9437,6 +9446,7 @@ type Run struct {
 	Used         *Used       `protobuf:"bytes,14,opt,name=used,proto3" json:"used,omitempty"`
 	Program      *RunProgram `protobuf:"bytes,15,opt,name=program,proto3" json:"program,omitempty"`
 	ReportedMs   int64       `protobuf:"varint,21,opt,name=reported_ms,json=reportedMs,proto3" json:"reported_ms,omitempty"`       // when its program last reported RunProgram.parallel, by the members' clocks
+	Commit       string      `protobuf:"bytes,22,opt,name=commit,proto3" json:"commit,omitempty"`                                  // of the program's git tree; a submitted program has it in its arguments instead
 	Fetched      bool        `protobuf:"varint,16,opt,name=fetched,proto3" json:"fetched,omitempty"`                               // see RunReport
 	DeletedEarly int64       `protobuf:"varint,17,opt,name=deleted_early,json=deletedEarly,proto3" json:"deleted_early,omitempty"` // tasks that purges have deleted to make room
 	// The entries in its archive, of all starts: see archive.go. They count until a purge removes them, even if a user
@@ -9609,6 +9619,13 @@ func (x *Run) GetReportedMs() int64 {
 		return x.ReportedMs
 	}
 	return 0
+}
+
+func (x *Run) GetCommit() string {
+	if x != nil {
+		return x.Commit
+	}
+	return ""
 }
 
 func (x *Run) GetFetched() bool {
@@ -13310,14 +13327,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04size\x18\x04 \x01(\x04R\x04size\"\xcd\x01\n" +
+	"\x04size\x18\x04 \x01(\x04R\x04size\"\xeb\x01\n" +
 	"\tRunReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +
 	"\x06age_ms\x18\x03 \x01(\x03R\x05ageMs\x121\n" +
 	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1e\n" +
 	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\x12'\n" +
-	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\"\x96\x02\n" +
+	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\x12\x1c\n" +
+	"\x06commit\x18\a \x01(\tB\x04\xc0\x8b$\x06R\x06commit\"\x96\x02\n" +
 	"\n" +
 	"RunProgram\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
@@ -13946,7 +13964,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\apath_us\x18\b \x01(\x03R\x06pathUs\x12\x19\n" +
 	"\bshare_us\x18\t \x01(\x03R\ashareUs\"4\n" +
 	"\x06Inputs\x12*\n" +
-	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xc5\x06\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xdd\x06\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -13970,7 +13988,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04used\x18\x0e \x01(\v2\x11.pytasks.fsm.UsedR\x04used\x121\n" +
 	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1f\n" +
 	"\vreported_ms\x18\x15 \x01(\x03R\n" +
-	"reportedMs\x12\x18\n" +
+	"reportedMs\x12\x16\n" +
+	"\x06commit\x18\x16 \x01(\tR\x06commit\x12\x18\n" +
 	"\afetched\x18\x10 \x01(\bR\afetched\x12#\n" +
 	"\rdeleted_early\x18\x11 \x01(\x03R\fdeletedEarly\x12%\n" +
 	"\x0earchived_tasks\x18\x12 \x01(\x03R\rarchivedTasks\x12%\n" +

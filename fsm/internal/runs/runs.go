@@ -328,7 +328,7 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 	defer s.close(r)
 	if c.StartId != 0 && c.StartId != r.StartId {
 		s.start(in, r)
-		r.StartId = c.StartId
+		r.StartId, r.Commit = c.StartId, strings.Clone(c.Commit)
 	}
 	if !r.Program.Equal(p) {
 		r.ChangedMs, r.EndedMs = in.Now, in.Clock

@@ -35,6 +35,11 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 	if p := s.rules.awaitLevel(ctx, fsm.Level5, "Submitted programs need"); p != nil {
 		return p
 	}
+	if n.Inputs > 0 { // older nodes would start it without the files of its inputs
+		if p := s.rules.awaitLevel(ctx, fsm.Level6, "Programs that run after others need"); p != nil {
+			return p
+		}
+	}
 	if n.Program, n.Calls = true, 0; n.Limit == nil {
 		n.Limit = &fsm.Limit{Key: programsKey + s.Caller.Sub, Running: maxPrograms}
 	}

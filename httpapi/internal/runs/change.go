@@ -2,6 +2,7 @@ package runs
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"net/url"
@@ -69,6 +70,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 	cmd.Fetched = body.Fetched && a.Rules.State.Level() >= fsm.Level5
 	if a.Rules.State.Level() >= fsm.Level6 {
 		cmd.ProgramTask, cmd.Program.Parallel = body.Program, int64(body.Parallel)
+		cmd.Commit = fmt.Sprintf("%.100s", body.Commit)
 	}
 	if body == (wire.RunReport{Fetched: true, Program: body.Program}) {
 		if v, err := a.get(c); err != nil || !cmd.Fetched {

@@ -50,7 +50,7 @@ func (a *API) output(c *rest.Call) (any, error) {
 		return nil, problem.New(wire.CodeNotFound, "This task is no submitted program. GET /task/"+t.ID()+"/logs has its output.")
 	}
 	files := slices.DeleteFunc(slices.Concat(t.ResultFiles, t.Saved.GetFiles()), func(f *fsm.File) bool {
-		return f.Type != transcript.MediaType
+		return f.Type != transcript.MediaType || t.Graph.GetFailedInput() != "" // then they are those of that input
 	})
 	from := at
 	for i, size := len(files)-1, int64(0); isEnd && i >= 0 && size < endSize; i-- {

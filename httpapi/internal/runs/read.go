@@ -3,12 +3,19 @@ package runs
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
 	"math"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -20,6 +27,7 @@ import (
 	"pytasks/httpapi/internal/tasks"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/shelljob"
 )
 
 // silence is how long a run without unfinished tasks still counts as running if its program has more calls.
@@ -147,7 +155,8 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 // show is view with what is kept of a named run.
 func (a *API) show(r *fsm.RunState, now time.Time) wire.Run {
 	v := view(r, now)
-	v.Fetched, v.DeletedEarly = r.IsFetched(), int(r.DeletedEarly)
+	v.Fetched, v.DeletedEarly, v.Commit = r.IsFetched(), int(r.DeletedEarly), r.Commit
+	v.Waiting = r.ProgramStatus != 0 && r.ProgramStatus != fsm.Status_STARTED && !r.ProgramStatus.Final()
 	if r.Starts > 0 && a.Keep > 0 && a.Rules.State.Level() >= fsm.Level5 {
 		v.KeptUntil = v.StartedAt.Add(time.Duration(v.Seconds) * time.Second).Add(a.Keep)
 	}
@@ -157,7 +166,7 @@ func (a *API) show(r *fsm.RunState, now time.Time) wire.Run {
 // list is GET /runs.
 func (a *API) list(c *rest.Call) (any, error) {
 	status, limit := strings.ToUpper(c.Query.Get("status")), tasks.DefaultLimit
-	statuses := []string{wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped}
+	statuses := []string{wire.RunRunning, wire.RunWaiting, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped}
 	if status != "" && !slices.Contains(statuses, status) {
 		return nil, problem.BadRequest("status must be one of " + strings.Join(statuses, ", "))
 	}
@@ -170,14 +179,17 @@ func (a *API) list(c *rest.Call) (any, error) {
 	if only != "" && !maySee(c, only) {
 		return nil, access.LacksScope(auth.TasksRead)
 	}
-	found, err := a.all(c, func(owner, name string) bool { return name != "" && (only == "" || owner == only) })
+	found, err := a.all(c, func(owner, name string) bool {
+		matches, _ := path.Match(cmp.Or(c.Query.Get("name"), "*"), name) // a wrong pattern matches nothing
+		return matches && name != "" && (only == "" || owner == only)
+	})
 	if err != nil {
 		return nil, err
 	}
-	list := wire.RunList{Items: []wire.Run{}}
+	list, submitted := wire.RunList{Items: []wire.Run{}}, map[string]bool{}
 	for _, r := range found {
-		if v := a.show(r, c.Server.Now()); status == "" || v.Status == status {
-			list.Items = append(list.Items, v)
+		if v := a.show(r, c.Server.Now()); status == "" || v.Status == status || v.Waiting && status == wire.RunWaiting {
+			list.Items, submitted[r.ProgramTask] = append(list.Items, v), r.ProgramStatus != 0
 		}
 	}
 	rank := func(r *wire.Run) int { return map[bool]int{false: 1}[r.Status == wire.RunRunning] }
@@ -185,7 +197,14 @@ func (a *API) list(c *rest.Call) (any, error) {
 		return cmp.Or(rank(&x)-rank(&y), y.StartedAt.Compare(x.StartedAt), cmp.Compare(x.Name, y.Name))
 	})
 	list.Items, list.More = list.Items[:min(limit, len(list.Items))], len(list.Items) > limit
-	return list, nil
+	var programs errgroup.Group
+	programs.SetLimit(parallelReads)
+	for i := range list.Items {
+		if v := &list.Items[i]; submitted[v.Program] {
+			programs.Go(func() error { a.addProgram(c.Request.Context(), v); return nil })
+		}
+	}
+	return list, programs.Wait()
 }
 
 // all returns the runs that match, and that the caller may see.
@@ -223,10 +242,42 @@ func (a *API) get(c *rest.Call) (any, error) {
 	}
 	v := a.show(r, c.Server.Now())
 	isQuiet := c.Server.Now().Sub(time.UnixMilli(r.EndedMs)) > time.Second
-	if v.Status == wire.RunRunning && isQuiet {
+	if r.ProgramStatus != 0 {
+		a.addProgram(c.Context(), &v)
+	}
+	if v.Status == wire.RunRunning && isQuiet && !v.Waiting {
 		v.Pending = a.whyWaiting(c, r)
 	}
 	return v, nil
+}
+
+// addProgram adds what only the task of a run's submitted program has, as far as this node can find that.
+func (a *API) addProgram(ctx context.Context, v *wire.Run) {
+	ctx, cancel := context.WithTimeout(ctx, programTime)
+	defer cancel()
+	t, err := a.Tasks.Task(ctx, v.Program, rest.Stale)
+	if err != nil {
+		return
+	}
+	args := io.NopCloser(bytes.NewReader(t.Args))
+	if t.ArgsBlob != nil {
+		if args, err = a.Tasks.Blob(ctx, t.ArgsBlob); err != nil {
+			return
+		}
+	}
+	defer args.Close()
+	var job shelljob.Job
+	_ = json.NewDecoder(args).Decode(&job) // a REST client may have sent anything
+	v.Command = fmt.Sprintf("%.1000s", job.Command)
+	for _, text := range job.Env {
+		if commit, ok := strings.CutPrefix(string(text), wire.CommitVariable+"="); ok {
+			v.Commit = fmt.Sprintf("%.100s", commit)
+		}
+	}
+	if v.Waiting { // only the leader knows why
+		t, _ = a.Tasks.Task(ctx, v.Program, rest.Default)
+		v.Pending = t.GetExplanation().GetReason()
+	}
 }
 
 // whyWaiting says why none of a run's tasks runs. It returns "" if some do, or if it cannot tell.

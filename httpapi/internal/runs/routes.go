@@ -35,6 +35,8 @@ const (
 	defaultWidth, maxWidth = 1000, 4000 // of a timeline, in pixels
 	// maxResumeKeys is about how many keys a page of GET /runs/:name/resume has at most.
 	maxResumeKeys = 50_000
+	// A list reads the tasks of parallelReads programs at once, each for up to programTime.
+	parallelReads, programTime = 32, 2 * time.Second
 )
 
 // Routes returns the operations of this package.
@@ -49,7 +51,8 @@ func (a *API) Routes() []rest.Route {
 			Method: "GET", Pattern: "/runs", Needs: rest.TokenOrRead, Handle: a.list,
 			ID: "listRuns", Summary: "List runs: yours, or with the scope tasks:read, those of all users",
 			Params: []openapi.Param{
-				rest.Text("owner", "Only runs of this user."), rest.Text("status", "Only runs with this status."),
+				rest.Text("owner", "Only runs of this user."), rest.Text("status", "Only runs with this status, or WAITING."),
+				rest.Text("name", "Only runs whose names match this pattern, with `*`, `?` and `[a-z]`."),
 				rest.LimitParam(tasks.MaxLimit, tasks.DefaultLimit), rest.ConsistencyParam,
 			},
 			Answer: wire.RunList{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeUpgradeNeeded),

@@ -191,8 +191,8 @@ func (a *API) resultFiles(c *rest.Call) (t *fsm.Task, files []*fsm.File, err err
 	if t, err = Visible(c, a.Tasks, id); err == nil && a.mayLackFiles(c, t) {
 		t, err = visibleWith(c, a.Tasks, id, rest.Linearizable)
 	}
-	if list := findFile(t.GetSaved().GetFiles(), wire.ProgramFilesName); list != nil && t.Program {
-		return t, []*fsm.File{list}, err
+	if t.GetProgram() {
+		return t, programFiles(t), err
 	}
 	if err != nil || t.Parts == nil {
 		return t, t.GetResultFiles(), err
@@ -255,6 +255,12 @@ func (a *API) serveFile(c *rest.Call, f *fsm.File) (any, error) {
 		return nil, err
 	}
 	defer content.Close()
+	serveContent(c, f, content)
+	return nil, nil
+}
+
+// serveContent is serveFile for an open file. No browser runs it as a part of the dashboard.
+func serveContent(c *rest.Call, f *fsm.File, content io.ReadSeeker) {
 	disposition, contentType := "attachment", f.Type
 	if slices.Contains(inlineTypes, f.Type) {
 		disposition = "inline"
@@ -274,7 +280,6 @@ func (a *API) serveFile(c *rest.Call, f *fsm.File) (any, error) {
 	h["Etag"] = []string{fmt.Sprintf(`"%x"`, f.Blob.Digest)}
 	c.ExtendDeadline(minSendTime + time.Duration(f.Blob.Size>>16)*time.Second)
 	http.ServeContent(c, c.Request, "", time.Time{}, content)
-	return nil, nil
 }
 
 // maxStaying is how many bytes of an Executor's args or result may stay.

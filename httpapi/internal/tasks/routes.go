@@ -160,6 +160,13 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeValueLost, wire.CodeDiskFull),
 		},
 		{
+			Method: "GET", Pattern: "/task/:id/saved", Needs: rest.TokenOrSubmit, Handle: a.savedFile,
+			ID: "getSavedFile", Summary: "Download a file that a submitted program has written, also while it runs",
+			Doc:    "The content is that of the last save. The task's file `" + wire.ProgramFilesName + "` lists the paths.",
+			Params: []openapi.Param{rest.Text("path", "Relative to the program's folder.")},
+			Answer: rest.AnyFile, OtherAnswers: partOfFile, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob"),
+		},
+		{
 			Method: "POST", Pattern: "/files", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.upload,
 			ID: "uploadFile", Summary: "Upload a file for the args of tasks",
 			Doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +

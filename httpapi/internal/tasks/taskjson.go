@@ -325,7 +325,11 @@ func (e *encoder) appendContext(b []byte, t *fsm.Task) []byte {
 		b = jsonbuf.Int(append(b, `,"after_count":`...), int64(len(after)))
 	}
 	if len(inputs) > 0 {
-		b = jsonbuf.Strings(append(b, `,"inputs":`...), inputs[:min(len(inputs), shownAfter)])
+		shown := inputs[:min(len(inputs), shownAfter)]
+		if t.Program { // its files build on those of all inputs
+			shown = inputs
+		}
+		b = jsonbuf.Strings(append(b, `,"inputs":`...), shown)
 		b = jsonbuf.Int(append(b, `,"input_count":`...), int64(len(inputs)))
 	}
 	if state := t.Trace.GetTracestate(); state != "" {

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -230,13 +231,15 @@ type changesWriter struct {
 	tree    *tree
 	cursor  *cursor
 	out     *bufio.Writer
+	flushed counter // what out has passed on
 	marks   map[string]mark
 	sources map[Hash]source   // the blocks that these paths had before, so that a renamed file need not travel
 	entries map[string]*entry // what they have now
 
-	order     []string     // the keys of marks
-	program   *programHead // nil unless it writes a save
-	rest      func() error // writes what follows the paths in order; may be nil
+	order     []string           // the keys of marks
+	program   *programHead       // nil unless it writes a save
+	listed    []wire.ProgramFile // the files of a save
+	rest      func() error       // writes what follows the paths in order; may be nil
 	isResumed bool
 	isKept    bool // a named run may need the changes weeks later, so they refer to nothing that only this node has
 }
@@ -268,7 +271,7 @@ func (w *changesWriter) write(to io.Writer) error {
 		}
 	}
 	text, _ := json.Marshal(head) // cannot fail
-	w.out = bufio.NewWriterSize(to, 64<<10)
+	w.out = bufio.NewWriterSize(io.MultiWriter(to, &w.flushed), 64<<10)
 	w.out.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
 	for _, name := range w.order {
 		if err := w.writeChange(name, w.marks[name]); err != nil {
@@ -331,6 +334,7 @@ func (w *changesWriter) writeFile(name string, was, e *entry, m mark) error {
 	switch {
 	case w.program != nil:
 		e.slot = w.slotOf(e.path, &info)
+		w.listFile(e)
 	case m&^altered == appended && w.hasOnlyGrown(file, old, e, m):
 		op, start = opAppend, old.size
 	case m&(replaced|renamed) == 0:
@@ -378,7 +382,9 @@ func (w *changesWriter) writeBlock(b block, content []byte) error {
 		record[0], content = fromFile, []byte(from.path)
 		record = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(record, uint64(from.offset)), uint16(len(content)))
 	}
-	w.out.Write(record)
+	if w.out.Write(record); w.program != nil {
+		w.listBlock(b)
+	}
 	_, err := w.out.Write(content)
 	return err
 }

@@ -21,7 +21,7 @@
 //	forks.go             the copies of the workers that a template forks
 //	saves.go             the same for a submitted program, which may continue on another node
 //	unfinished.go        the files that a save finds half written
-//	sample.go            by which files a copy of its folder can be recognized
+//	list.go, inherit.go  what a save has; how later programs start with it
 //	reads.go             what the calls of a named run have read
 //	writes.go, trap_*.go what happens before a process changes a file
 //	trapsignals_linux.go keeps signals from interrupting the calls that wait for the trap

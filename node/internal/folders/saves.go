@@ -30,9 +30,6 @@ import (
 // A save has all that a submitted program has changed so far, in the format of changes.go. Any node must be able to
 // continue from it, and any machine to fetch it weeks later. So each file is whole, and refers to no other.
 
-// maxListed limits the names in wire.ProgramFilesName.
-const maxListed = 1000
-
 // programHead is what a save adds to changesHead.
 type programHead struct {
 	// Grown has the sizes that files had before the program, if it has only appended to them.
@@ -78,20 +75,20 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 	if len(unsure) > 0 {
 		w.program.Aside = w.freeName(asideFolder)
 	}
-	list, state := w.planSave(unsure)
+	state := w.planSave(unsure)
 	if state == u.savedState && u.changes != nil {
 		return u.changes, nil, nil
 	}
 	var aside []string
 	w.rest = func() (err error) {
-		aside, err = w.writeUnsure(unsure, call.Files, u.changes, list)
+		aside, err = w.writeUnsure(unsure, call.Files, u.changes)
 		return err
 	}
 	files, err := saveParts(ctx, call.Files, min(partSize, t.shelf.store.cfg.MaxFile), w.write)
 	if err != nil {
 		return nil, nil, asDiskFull(err)
 	}
-	text, _ := json.Marshal(list) // cannot fail
+	text, _ := json.Marshal(w.list(files)) // cannot fail
 	file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
 	if err != nil {
 		return nil, nil, err
@@ -127,10 +124,9 @@ func (w *changesWriter) syncMapped(pids []int) {
 	}
 }
 
-// planSave orders the changes, and returns their list for people, and a digest that differs after any further change.
+// planSave orders the changes, and returns a digest that differs after any further change.
 // Old files come first, so that the first parts of the stream stay the same, and need not be copied again.
-func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFiles, state Hash) {
-	list = &wire.ProgramFiles{Root: w.tree.path, Dir: w.tree.version.head.Dir, Sample: w.tree.version.sample()}
+func (w *changesWriter) planSave(unsure map[string]doubt) (state Hash) {
 	sum, turns := sha256.New(), map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
 		var info unix.Stat_t
@@ -145,20 +141,13 @@ func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFil
 		case kind == kindFile:
 			turns[name] = max(1, info.Mtim.Nano())
 			w.noteGrown(name, was)
-			addToList(list, name, info.Size)
 		case was == nil: // otherwise, it may be in the way of a file
 			turns[name] = math.MaxInt64
 		}
 		w.order = append(w.order, name)
 	}
 	slices.SortStableFunc(w.order, func(a, b string) int { return cmp.Compare(turns[a], turns[b]) })
-	return list, Hash(sum.Sum(nil))
-}
-
-func addToList(list *wire.ProgramFiles, name string, size int64) {
-	if list.Count, list.Bytes = list.Count+1, list.Bytes+size; list.Count <= maxListed {
-		list.Files = append(list.Files, wire.ProgramFile{Path: name, Size: size})
-	}
+	return Hash(sum.Sum(nil))
 }
 
 func (w *changesWriter) noteGrown(name string, was *entry) {
@@ -257,17 +246,20 @@ func (t *tree) restoreEntry(c *cursor, e *entry, in *saveReader) error {
 		return err
 	}
 	file, err := openAt(dir, base, os.O_WRONLY|os.O_CREATE|os.O_EXCL)
-	for err == nil && in.number(1) == fromHere {
-		in.take(int64(len(Hash{})))
-		_, err = io.CopyN(file, in, in.number(4))
+	if err == nil {
+		err = in.blocks(e, func(_ block, content []byte) error {
+			_, err := file.Write(content)
+			return err
+		})
 	}
-	return errors.Join(err, in.err, t.give(file, e.mode), file.Close(), setTime(dir, base, e.mtime))
+	return errors.Join(err, t.give(file, e.mode), file.Close(), setTime(dir, base, e.mtime))
 }
 
 // saveReader reads a save, which an invited node may have made. After an error, it returns zeros.
 type saveReader struct {
 	*bufio.Reader
-	operation byte // of the current change
+	operation byte   // of the current change
+	base      []byte // what entry.appendContent has returned for its path before the program
 	err       error
 }
 
@@ -285,7 +277,7 @@ func (r *saveReader) number(size int64) int64 {
 
 // entry reads a change between its operation and its blocks.
 func (r *saveReader) entry() *entry {
-	r.take(int64(len(new(entry).appendContent(nil))))
+	r.base = r.take(int64(len(new(entry).appendContent(nil))))
 	length := r.number(2)
 	e := &entry{kind: byte(r.number(1)), mode: fs.FileMode(r.number(2)).Perm(), mtime: r.number(8), size: r.number(8)}
 	r.take(int64(len(e.slot)))
@@ -295,4 +287,16 @@ func (r *saveReader) entry() *entry {
 		r.err = invalid("the entry %.80q is wrong", e.path)
 	}
 	return e
+}
+
+// blocks reads what follows an entry, and sets its blocks. It shows each to visit, which may be nil.
+func (r *saveReader) blocks(e *entry, visit func(block, []byte) error) (err error) {
+	for e.kind == kindFile && err == nil && r.number(1) == fromHere {
+		b := block{Hash(r.take(int64(len(Hash{})))), r.number(4)}
+		e.blocks = append(e.blocks, b)
+		if content := r.take(b.size); visit != nil && r.err == nil {
+			err = visit(b, content)
+		}
+	}
+	return cmp.Or(err, r.err)
 }

@@ -2,7 +2,6 @@ package folders
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +17,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -165,21 +163,22 @@ func (w *changesWriter) checkRestart(unsure map[string]doubt, isRunning bool) er
 	return nil
 }
 
-// writeUnsure ends a save with the unsure paths, adds them to list, and returns the paths that their content has got.
+// writeUnsure ends a save with the unsure paths, and returns the paths that their content has got.
 func (w *changesWriter) writeUnsure(
-	unsure map[string]doubt, store taskpacks.Files, previous []taskpacks.File, list *wire.ProgramFiles,
+	unsure map[string]doubt, store taskpacks.Files, previous []taskpacks.File,
 ) (aside []string, err error) {
 	whole := map[string]*entry{}
 	if len(unsure) > 0 && previous != nil {
 		err = readSave(store, previous, func(_ *programHead, e *entry, in *saveReader) error {
 			if unsure[e.path] == 0 {
-				return in.copyBlocks(io.Discard, e)
-			}
-			if whole[e.path] = e; e.kind == kindFile {
-				addToList(list, e.path, e.size)
+				return in.blocks(e, nil)
 			}
 			w.out.Write(e.appendTo(w.tree.lookup(e.path).appendContent([]byte{in.operation})))
-			return in.copyBlocks(w.out, e)
+			if whole[e.path] = e; e.kind != kindFile {
+				return nil
+			}
+			w.listFile(e)
+			return errors.Join(in.blocks(e, w.writeBlock), w.out.WriteByte(endOfAll))
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(unsure)) {
@@ -200,7 +199,6 @@ func (w *changesWriter) writeUnsure(
 			w.writeFolders(path.Dir(e.path))
 			aside = append(aside, e.path)
 		}
-		addToList(list, e.path, info.Size)
 		err = w.writeFile(name, nil, e, replaced)
 	}
 	return aside, err
@@ -222,22 +220,6 @@ func (w *changesWriter) writeFolders(name string) {
 		w.entries[name] = &entry{path: name, kind: kindFolder, mode: 0o755}
 		w.out.Write(w.entries[name].appendTo(w.tree.lookup(name).appendContent([]byte{opReplace})))
 	}
-}
-
-// copyBlocks copies what follows an entry.
-func (r *saveReader) copyBlocks(to io.Writer, e *entry) error {
-	for isLast := e.kind != kindFile; !isLast && r.err == nil; {
-		head, size := r.take(1), int64(0)
-		if isLast = head[0] != fromHere; !isLast {
-			hash := r.take(int64(len(Hash{})))
-			size = r.number(4)
-			head = binary.BigEndian.AppendUint32(append(head, hash...), uint32(size))
-		}
-		if _, err := io.CopyN(to, io.MultiReader(bytes.NewReader(head), r), int64(len(head))+size); err != nil {
-			return err
-		}
-	}
-	return r.err
 }
 
 // The rest of this file asks Linux about processes.
