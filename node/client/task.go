@@ -360,12 +360,21 @@ const fileStall = 2 * time.Minute
 // CopyFile writes the file of a task with this SHA-256 to w, without the first skip bytes. It returns how many bytes
 // it has written, so that the caller can continue after an error.
 func (c *Client) CopyFile(ctx context.Context, id, digest string, skip int64, w io.Writer) (written int64, err error) {
+	return c.copyFrom(ctx, taskPath(id)+"/files/"+url.PathEscape(digest), nil, skip, w)
+}
+
+// CopySaved is CopyFile for a path in the last save of a submitted program.
+func (c *Client) CopySaved(ctx context.Context, id, path string, skip int64, w io.Writer) (written int64, err error) {
+	return c.copyFrom(ctx, taskPath(id)+"/saved", url.Values{"path": {path}}, skip, w)
+}
+
+func (c *Client) copyFrom(ctx context.Context, path string, query url.Values, skip int64, w io.Writer) (written int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(fileStall, func() { cancel(fmt.Errorf("received nothing for %s", fileStall)) })
 	defer stalled.Stop()
 	next := func() (request, error) {
-		return request{method: http.MethodGet, path: taskPath(id) + "/files/" + url.PathEscape(digest), from: skip + written}, nil
+		return request{method: http.MethodGet, path: path, query: query, from: skip + written}, nil
 	}
 	err = c.readStream(ctx, next, func(body io.Reader) error {
 		n, err := io.Copy(w, readerFunc(func(p []byte) (int, error) {

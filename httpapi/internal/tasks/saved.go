@@ -80,13 +80,21 @@ type savedContent struct {
 	opened map[int]io.ReadSeekCloser
 }
 
-// ReadAt reads from one block and one part, so it may return less than p without an error. io.SectionReader.Read allows that.
-func (s *savedContent) ReadAt(p []byte, offset int64) (int, error) {
+// ReadAt implements io.ReaderAt.
+func (s *savedContent) ReadAt(p []byte, offset int64) (n int, err error) {
+	for more := 0; n < len(p) && err == nil; n += more {
+		more, err = s.readSome(p[n:], offset+int64(n))
+	}
+	return n, err
+}
+
+// readSome reads from one block and one part.
+func (s *savedContent) readSome(p []byte, offset int64) (int, error) {
 	blocks := s.blocks
 	for ; len(blocks) > 0 && offset >= blocks[0].Size; blocks = blocks[1:] {
 		offset -= blocks[0].Size
 	}
-	if len(blocks) == 0 {
+	if len(blocks) == 0 || offset < 0 {
 		return 0, io.EOF
 	}
 	last := blocks[len(blocks)-1]

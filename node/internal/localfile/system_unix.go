@@ -41,3 +41,8 @@ func Umask() fs.FileMode {
 	syscall.Umask(mask)
 	return fs.FileMode(mask)
 }
+
+// IsLocked locks a file until it is closed, or reports that another process has. Some disks have no locks.
+func IsLocked(file *os.File) bool {
+	return syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == syscall.EWOULDBLOCK
+}

@@ -55,3 +55,9 @@ func pathOf(file *os.File) string {
 
 // Umask returns the usual one of Linux, because Windows has none.
 func Umask() fs.FileMode { return 0o022 }
+
+// IsLocked locks a file until it is closed, or reports that another process has. Some disks have no locks.
+func IsLocked(file *os.File) bool {
+	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY
+	return windows.LockFileEx(windows.Handle(file.Fd()), flags, 0, 1, 0, new(windows.Overlapped)) == windows.ERROR_LOCK_VIOLATION
+}

@@ -1,11 +1,10 @@
 package execrun
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"strings"
 	"sync"
@@ -13,11 +12,11 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/livecopy"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
-	"pytasks/taskpacks/transcript"
 )
 
 const (
@@ -27,20 +26,41 @@ const (
 	statusDetached = 130
 )
 
-// Attach prints the output of a run's program until that ends. Then it brings the files, and returns the exit status.
-// Without Config.Folder, it chooses one.
-func Attach(ctx context.Context, cfg Config, of *wire.Run) (status int, err error) {
-	r := &run{Config: &cfg, name: of.Name, wasFetched: of.Fetched, warned: map[string]bool{}}
-	if r.Folder.Path != "" { // a mistake must not show only at the end
-		err = r.openFolder(ctx)
+// Attach prints the output of the programs of some runs until they end, and brings their files. It returns the first exit
+// status that is not 0. Without Config.Folder, it chooses one. Unless live is "", it keeps copies of the saves there.
+func Attach(ctx context.Context, cfg Config, runs []wire.Run, live string) (status int, err error) {
+	if first := (&run{Config: &cfg}); cfg.Folder.Path != "" { // a mistake must not show only at the end
+		if err := first.openFolder(ctx); err != nil {
+			return 0, err
+		}
+		first.folder.Close()
 	}
-	if err == nil {
-		status, err = r.attach(ctx, &job{id: of.Program, number: 1})
+	var printing, bringing sync.Mutex
+	all := make([]*run, len(runs))
+	for i, of := range runs {
+		r := &run{Config: new(cfg), name: of.Name, bringing: &bringing, warned: map[string]bool{}}
+		if all[i] = r; len(runs) > 1 {
+			cfg.Bar.Close()
+			defer r.shareOutput(&printing)()
+		}
+		if live != "" {
+			if r.live, err = livecopy.Open(r.API, live, &of, r.warn); err != nil {
+				return 0, err
+			}
+			defer r.live.Close()
+		}
 	}
-	if r.folder != nil {
-		r.folder.Close()
+	var attached sync.WaitGroup
+	statuses, errs := make([]int, len(runs)), make([]error, len(runs))
+	for i, r := range all {
+		attached.Go(func() {
+			if statuses[i], errs[i] = r.attach(ctx, &job{id: runs[i].Program, number: 1}); errs[i] != nil && len(runs) > 1 {
+				errs[i] = fmt.Errorf("%s: %w", r.name, errs[i])
+			}
+		})
 	}
-	return status, err
+	attached.Wait()
+	return cmp.Or(statuses...), errors.Join(errs...)
 }
 
 func (r *run) howToAttach() string {
@@ -49,7 +69,14 @@ func (r *run) howToAttach() string {
 
 func (r *run) attach(ctx context.Context, j *job) (status int, err error) {
 	v := &viewer{run: r, stdout: &output{w: r.Stdout}, stderr: &output{w: r.Stderr}}
-	if err = r.follow(ctx, j, v); err == nil {
+	ended := make(chan struct{})
+	var copying sync.WaitGroup
+	if r.live != nil {
+		copying.Go(func() { r.live.Follow(ctx, ended) })
+	}
+	err = r.follow(ctx, j, v)
+	close(ended)
+	if copying.Wait(); err == nil {
 		err = r.bringFiles(ctx, j)
 	}
 	switch {
@@ -63,6 +90,13 @@ func (r *run) attach(ctx context.Context, j *job) (status int, err error) {
 			v.say(r.name + " goes on. " + r.howToAttach())
 		}
 		return 0, err
+	}
+	if id := j.task.FailedInput; id != "" {
+		if earlier, err := r.API.Task(ctx, id, 0); err == nil {
+			id = earlier.Run
+		}
+		v.say(r.name + " has not started, because " + id + " has not succeeded; when you have mended that, submit both again")
+		return StatusError, nil
 	}
 	if r.fetch(ctx, j); j.outcome != nil {
 		for _, note := range j.outcome.Notes {
@@ -145,88 +179,49 @@ func (r *run) showCounts(ctx context.Context) {
 
 // bringFiles puts what a program has written into the folder, and tells the cluster that the user has everything.
 func (r *run) bringFiles(ctx context.Context, j *job) error {
+	r.bringing.Lock()
+	defer r.bringing.Unlock()
 	if len(j.task.Changes) > 0 && r.folder == nil {
 		if err := r.openFolder(ctx); err != nil {
 			return err
 		}
+		defer r.folder.Close()
 	}
-	if _, err := r.folder.ReceiveProgram(ctx, j.task, localfolder.Attach, r.wasFetched); err != nil {
+	if err := r.bringEarlier(ctx, j.task); err != nil {
+		return err
+	}
+	return r.receive(ctx, j.task, true)
+}
+
+// bringEarlier brings the files with which a program has started, because its own changes build on them.
+func (r *run) bringEarlier(ctx context.Context, t *client.Task) error {
+	for i := 0; i < len(t.Inputs) && len(t.Changes) > 0; i++ {
+		earlier, err := r.API.Task(ctx, t.Inputs[i], 0)
+		if err == nil && earlier.Program {
+			err = r.receive(ctx, earlier, false)
+		}
+		if err != nil && !hasCode(err, wire.CodeNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// receive brings the files of a program, and marks its run as fetched. Without again, it skips files that the user has.
+func (r *run) receive(ctx context.Context, t *client.Task, again bool) error {
+	var of *wire.Run
+	err := patiently(ctx, func() (err error) {
+		of, err = r.API.Run(ctx, "", t.Run)
+		return err
+	})
+	if err != nil || !again && (of.Fetched || of.Program != t.ID) {
+		return err
+	}
+	if _, err := r.folder.ReceiveProgram(ctx, t, localfolder.Attach, of.Fetched); err != nil {
 		return err
 	}
 	marking, stop := context.WithTimeout(ctx, reportTime)
 	defer stop()
-	_ = r.API.ReportFetched(marking, r.name, j.id) // without it, the results only stay longer
+	_ = r.API.ReportFetched(marking, t.Run, t.ID) // without it, the results only stay longer
 	return nil
-}
-
-// viewer prints the output of a program. A program that has restarted usually prints the same again, and standard output
-// must have that only once.
-type viewer struct {
-	*run
-	stdout, stderr io.Writer
-	errorOutput    excerpt
-	isMidline      bool // standard error is
-
-	printed  []byte // standard output since the last checkpoint, as far as the cluster would keep it
-	expected []byte // what earlier attempts have printed of that
-	matched  int    // how much of expected this attempt has repeated
-}
-
-func (v *viewer) show(out *wire.Output) (err error) {
-	if out.LeftOut > 0 {
-		v.say(fmt.Sprintf("about %d MiB of output are left out here; to keep all of it, write it to a file", max(1, out.LeftOut>>20)))
-	}
-	for i := 0; i < len(out.Parts) && err == nil; i++ {
-		switch part := out.Parts[i]; part.Stream {
-		case wire.OutputStdout:
-			err = v.print(part.Data)
-		case wire.OutputCheckpoint:
-			v.printed = nil
-		case wire.OutputRestart:
-			v.expected, v.printed, v.matched = append(v.printed, v.expected[v.matched:]...), nil, 0
-			fallthrough
-		case wire.OutputNotice:
-			v.say(string(part.Data))
-		default:
-			v.isMidline = !bytes.HasSuffix(part.Data, []byte("\n"))
-			_, err = io.MultiWriter(v.stderr, &v.errorOutput).Write(part.Data)
-		}
-	}
-	return err
-}
-
-// print writes standard output, except for what repeats an earlier attempt.
-func (v *viewer) print(text []byte) error {
-	if len(v.printed) < transcript.HeadSize+transcript.TailSize {
-		v.printed = append(v.printed, text...)
-	}
-	for ; len(text) > 0 && v.matched < len(v.expected) && text[0] == v.expected[v.matched]; text = text[1:] {
-		v.matched++
-	}
-	if len(text) == 0 {
-		return nil
-	}
-	if err := v.flush(); err != nil {
-		return err
-	}
-	_, err := v.stdout.Write(text)
-	return err
-}
-
-// flush ends the comparison. If a line has turned out to differ, it prints the beginning of that.
-func (v *viewer) flush() (err error) {
-	if same := v.expected[:v.matched]; len(same) < len(v.expected) {
-		v.say("from here on, the output differs from that before the restart; attach again to get only the new one")
-		_, err = v.stdout.Write(same[bytes.LastIndexByte(same, '\n')+1:])
-	}
-	v.expected, v.matched = nil, 0
-	return err
-}
-
-func (v *viewer) say(text string) {
-	if v.isMidline {
-		v.Say("")
-	}
-	v.isMidline = false
-	v.Say("pytasks: " + text)
 }

@@ -10,7 +10,8 @@
 // progress.go shows and reports how far they are. resume.go finds the tasks of a named run's earlier starts.
 // folder.go sends a whole folder in place of the input files.
 //
-// program.go sends one command as the program of a run, for `pytasks submit`. attach.go gets its output and files.
+// program.go sends one command as the program of a run, for `pytasks submit`. attach.go gets its output and files,
+// and viewer.go prints the output.
 //
 // Start reading at Run.
 package execrun

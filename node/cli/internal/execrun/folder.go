@@ -2,10 +2,12 @@ package execrun
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"os"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 
@@ -38,6 +40,18 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 		r.Shared = slices.Concat(r.Shared, r.folder.Data, []string{localfile.Portable(r.folder.Root)})
 	}
 	return err
+}
+
+// tellNoFolder says that the working directory stays here, unless it has said so in that directory before.
+func (r *run) tellNoFolder() {
+	mark := filepath.Join(r.CacheDir, fmt.Sprintf("%x.told", sha256.Sum256([]byte(r.Dir))))
+	if _, err := os.Stat(mark); r.folder != nil || r.OnlyInputs || err == nil {
+		return
+	}
+	r.Say("pytasks: commands get only the files that they name; to send this whole folder, add --folder .")
+	if r.CacheDir != "" && os.MkdirAll(r.CacheDir, 0o700) == nil {
+		_ = os.WriteFile(mark, nil, 0o600) // otherwise, it says so again
+	}
 }
 
 // hintForData explains the lines of an error output that are about a write to a data folder.

@@ -70,11 +70,8 @@ const (
 // systemFolders belong to the machine that runs a command, so nobody expects their files to go along.
 var systemFolders = []string{"/bin", "/dev", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr"}
 
-// Programs that read the working directory without naming it, and programs for which "." is something else.
-var (
-	readsFolder = []string{"cargo", "git", "go", "make", "ninja", "npm", "pytest", "rg"}
-	ignoresDot  = []string{"cd", "cut", "echo", "jq", "mkdir", "printf", "tr", "yq"}
-)
+// ignoresDot has programs for which "." is not the working directory.
+var ignoresDot = []string{"cd", "cut", "echo", "jq", "mkdir", "printf", "tr", "yq"}
 
 // find sets the program and the inputs of a job.
 func (f *finder) find(j *job, args []string) error {
@@ -103,10 +100,6 @@ func (f *finder) addNamed(j *job, words cmdline.Words, args []string) error {
 	relative := slices.DeleteFunc(slices.Clone(args), path.IsAbs)
 	if err := f.addAll(j, slices.Concat(words.Whole, relative), wholeWord); err != nil {
 		return err
-	}
-	if f.root == "" && len(j.inputs) == 0 && len(requests) == 0 && slices.Contains(readsFolder, j.program) &&
-		!slices.ContainsFunc(words.Whole[min(1, len(words.Whole)):], path.IsAbs) {
-		f.warn(j.program + " runs in an empty folder, because the command names no file; to send this one, add --folder .")
 	}
 	return f.addAll(j, words.Parts, partOfWord)
 }

@@ -5,9 +5,12 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path"
 	"regexp"
 	"strings"
+	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -17,12 +20,13 @@ import (
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks/shelljob"
 )
 
 // Submit queues the single command of cfg as the program of a run. Unless detach is set, it then does what Attach does.
 func Submit(ctx context.Context, cfg Config, detach bool) (status int, err error) {
-	r := &run{Config: &cfg, tag: "submit", warned: map[string]bool{}}
+	r := &run{Config: &cfg, tag: "submit", bringing: new(sync.Mutex), warned: map[string]bool{}}
 	r.name = cmp.Or(cfg.Task.Run, newName(labelOf(cfg.Command)))
 	r.Task.Run, r.Task.Program = "", true // the program resumes its calls, and is not resumed itself
 	r.meter = runview.NewMeter(r.name, 1)
@@ -65,6 +69,8 @@ func (r *run) sendProgram(ctx context.Context) error {
 	g, opening := errgroup.WithContext(ctx)
 	g.Go(func() error { return r.openFolder(opening) })
 	g.Go(func() error { return r.openEnvironment(opening, true) })
+	commit := ""
+	g.Go(func() error { commit = commitOf(opening, r.Dir); return nil })
 	g.Go(func() (err error) {
 		earlier, err = r.earlierProgram(opening)
 		return err
@@ -72,7 +78,9 @@ func (r *run) sendProgram(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	r.Bar.Update(term.Unknown, r.name)
+	if r.Bar.Update(term.Unknown, r.name); commit != "" {
+		r.Env = append(r.Env, wire.CommitVariable+"="+commit)
+	}
 	if err := r.takeOver(ctx, earlier); err != nil {
 		return err
 	}
@@ -94,6 +102,21 @@ func (r *run) sendProgram(ctx context.Context) error {
 	return r.submitBatch(ctx, r.jobs)
 }
 
+// commitOf returns wire.Run.Commit for a folder, or "" if git does not know one.
+func commitOf(ctx context.Context, dir string) (commit string) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	git := exec.CommandContext(ctx, "git", "--no-optional-locks", "status", "--porcelain=v2", "--branch", "-unormal")
+	git.Dir, git.WaitDelay = localfile.Native(dir), time.Second
+	out, err := git.Output()
+	if _, _ = fmt.Sscanf(string(out), "# branch.oid %s", &commit); err != nil || commit == "(initial)" {
+		return ""
+	} else if regexp.MustCompile(`\n[^#]`).Match(out) {
+		return commit + "-dirty"
+	}
+	return commit
+}
+
 // earlierProgram returns the run's last program, or nil. It must have ended, because Attach finds only the latest.
 func (r *run) earlierProgram(ctx context.Context) (task *client.Task, err error) {
 	earlier, err := r.API.Run(ctx, "", r.name)
@@ -112,11 +135,15 @@ func (r *run) earlierProgram(ctx context.Context) (task *client.Task, err error)
 // takeOver lets the new program find what a second start on this machine would: the files of the earlier one, which may
 // be nil, and the journal of what its calls have written.
 func (r *run) takeOver(ctx context.Context, earlier *client.Task) error {
-	wasFetched := r.wasFetched
-	if r.wasFetched = false; earlier == nil {
+	if earlier == nil {
 		return nil
 	}
-	isAside, err := r.folder.ReceiveProgram(ctx, earlier, localfolder.BeforeNext, wasFetched)
+	if !r.wasFetched {
+		if err := r.bringEarlier(ctx, earlier); err != nil {
+			return err
+		}
+	}
+	isAside, err := r.folder.ReceiveProgram(ctx, earlier, localfolder.BeforeNext, r.wasFetched)
 	if err != nil || isAside { // then the folder lacks what the journal describes
 		return err
 	}

@@ -62,7 +62,7 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 	}
 	if r.isNamed() {
 		sent.Total = len(r.jobs)
-		start := wire.RunReport{Start: true, Total: sent.Total}
+		start := wire.RunReport{Start: true, Total: sent.Total, Commit: commitOf(ctx, r.Dir)}
 		if err := patiently(ctx, func() error { return r.API.ReportRun(ctx, r.name, start) }); err != nil {
 			return nil, fmt.Errorf("--run: %w", err)
 		}

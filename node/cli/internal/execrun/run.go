@@ -19,6 +19,7 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/livecopy"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
@@ -137,7 +138,9 @@ type run struct {
 	delivered chan struct{}       // gets a value after each job if the next one must see its files; otherwise nil
 
 	// Only for a submitted program:
-	wasFetched bool             // some machine has got its files
+	wasFetched bool             // some machine has got the files of the run's last one
+	live       *livecopy.Copy   // may be nil
+	bringing   *sync.Mutex      // lets one of several programs bring its files at a time
 	journals   []shelljob.Entry // see takeOver
 
 	// Only for a named run:
@@ -186,6 +189,7 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 	if err := r.prepare(ctx); err != nil {
 		return 0, err
 	}
+	r.tellNoFolder()
 	defer r.target.root.Close()
 	defer r.replacer.close()
 	stopReports, err := r.startReports(ctx)

@@ -143,6 +143,9 @@ if pytasks itself fails.`,
 		if err := c.configureExec(cmd, &o, args); err != nil {
 			return err
 		}
+		if err := c.refuseRuns(cmd.Context(), o.run.Task.After); err != nil {
+			return err
+		}
 		return c.runExec(cmd.Context(), o.run, execrun.Run)
 	})
 }

@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
@@ -22,6 +24,8 @@ import (
 
 // maxCauses is how many groups of failures `runs show` prints.
 const maxCauses = 5
+
+const parallelCancels = 32
 
 func (c commands) runsCommand() *cobra.Command {
 	cmd := c.runsListCommand("runs", "List, show, attach to, cancel, retry and undo runs")
@@ -45,7 +49,8 @@ func (c commands) runsListCommand(use, short string) *cobra.Command {
 	})
 	owner := cmd.Flags().String("owner", "", "only runs of this user")
 	status := cmd.Flags().String("status", "", "only runs with this status, such as RUNNING")
-	console.CompleteFlag(cmd, "status", wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped)
+	console.CompleteFlag(cmd, "status",
+		wire.RunRunning, wire.RunWaiting, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped)
 	limit := cmd.Flags().Int("limit", 50, "how many runs to show")
 	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		filter := map[string]string{"owner": *owner, "status": strings.ToUpper(*status), "limit": strconv.Itoa(*limit)}
@@ -56,12 +61,16 @@ func (c commands) runsListCommand(use, short string) *cobra.Command {
 		if c.JSON {
 			return c.PrintJSON(raw)
 		}
-		table := c.Table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME")
+		table := c.Table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME", "COMMAND")
 		for _, r := range list.Items {
-			table.Row(r.Name, r.Owner, r.Status, runview.Finished(r.Calls), console.CountOrEmpty(r.Calls.Failed),
-				r.StartedAt.Local().Format(time.DateTime), timeOf(&r))
+			command := console.Truncate(cmp.Or(r.Command, strings.Join(r.Types, ", ")))
+			if r.Waiting && r.Pending != "" {
+				command += "  # " + r.Pending
+			}
+			table.Row(r.Name, r.Owner, statusOf(&r), runview.Finished(r.Calls), console.CountOrEmpty(r.Calls.Failed),
+				r.StartedAt.Local().Format(time.DateTime), timeOf(&r), command)
 			table.Mark(0, term.LinkTo(api.RunPage(r.Owner, r.Name)))
-			table.Mark(2, console.StatusStyle(r.Status))
+			table.Mark(2, console.StatusStyle(statusOf(&r)))
 		}
 		if list.More {
 			table.Row("There are more; raise --limit to see them.")
@@ -71,41 +80,18 @@ func (c commands) runsListCommand(use, short string) *cobra.Command {
 	return c.Watchable(cmd)
 }
 
+func statusOf(r *wire.Run) string {
+	if r.Waiting {
+		return wire.RunWaiting
+	}
+	return r.Status
+}
+
 func timeOf(r *wire.Run) string {
 	if r.Left > 0 {
 		return runview.Seconds(r.Seconds) + ", " + runview.Seconds(r.Left) + " left"
 	}
 	return runview.Seconds(r.Seconds)
-}
-
-// withRun completes a command whose argument is the name of a run. It reads the run, and passes it to do. owner is
-// the value of --owner, if the command has that flag.
-func (c commands) withRun(
-	cmd *cobra.Command, owner *string, do func(context.Context, *client.Client, *wire.Run) error,
-) *cobra.Command {
-	cmd.Args = console.Exactly("NAME")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		if !isRunName(args[0]) {
-			return console.Usagef("%q is not the name of a run", args[0])
-		}
-		r, err := api.Run(ctx, *owner, args[0])
-		if err != nil {
-			return err
-		}
-		return do(ctx, api, r)
-	})
-	return c.CompleteFirst(cmd, func(ctx context.Context, api *client.Client) (words []string, err error) {
-		list, _, err := api.Runs(ctx, console.QueryOf(map[string]string{"owner": *owner}))
-		for _, r := range list.Items {
-			words = append(words, term.Printable(r.Name)+"\t"+r.Status)
-		}
-		return words, err
-	})
-}
-
-// isRunName reports whether a text can be a part of a path in the API. The cluster checks the other rules.
-func isRunName(text string) bool {
-	return text != "" && text != "." && text != ".." && !strings.Contains(text, "/")
 }
 
 func runOwnerFlag(cmd *cobra.Command) *string {
@@ -117,10 +103,11 @@ func (c commands) runsShowCommand() *cobra.Command {
 		Use: "show NAME", Short: "Show how far a run is, where its time went, and its failures",
 		Example: `  pytasks runs show search-3fa2c1d0 --watch`, SuggestFor: []string{"get"},
 	})
-	return c.Watchable(c.withRun(cmd, runOwnerFlag(cmd), c.showRunDetails))
+	return c.Watchable(c.withRuns(cmd, runOwnerFlag(cmd), nil, c.showRunDetails))
 }
 
-func (c commands) showRunDetails(ctx context.Context, api *client.Client, r *wire.Run) error {
+func (c commands) showRunDetails(ctx context.Context, api *client.Client, runs []wire.Run) error {
+	r := &runs[0]
 	timeline, err := api.Timeline(ctx, r.Name, console.QueryOf(map[string]string{"owner": r.Owner, "width": "0"}))
 	if err != nil {
 		return err
@@ -142,11 +129,13 @@ func (c commands) showRunDetails(ctx context.Context, api *client.Client, r *wir
 		return c.PrintJSON(all)
 	}
 	used := runview.Usage(&r.Usage)
-	table := c.Details(r.Status, [][2]string{
+	table := c.Details(statusOf(r), [][2]string{
 		{"name", r.Name},
 		{"owner", r.Owner},
-		{"status", r.Status},
+		{"status", statusOf(r)},
 		{"waiting", r.Pending},
+		{"command", r.Command},
+		{"commit", strings.Replace(r.Commit, "-dirty", ", with uncommitted changes", 1)},
 		{"program's task", r.Program},
 		{"types", strings.Join(r.Types, ", ")},
 		{"calls", runview.Counts(r.Calls)},
@@ -197,32 +186,56 @@ func failedCall(t *client.Task) string {
 	return console.Truncate(string(runview.WithoutMessage(t.Args)))
 }
 
-// confirmRun asks whether to change a run, unless yes is set.
-func (c commands) confirmRun(r *wire.Run, question string, yes bool) error {
+// confirmRuns asks whether to change some runs, unless yes is set.
+func (c commands) confirmRuns(question string, yes bool, runs ...wire.Run) error {
 	if yes {
 		return nil
 	}
-	return c.Confirm(term.Printable(fmt.Sprintf("%s is %s: %s. %s", r.Name, r.Status,
-		cmp.Or(runview.Counts(r.Calls), "no calls"), question)))
+	var lines []string
+	for _, r := range runs {
+		lines = append(lines, term.Printable(fmt.Sprintf("%s is %s: %s.", r.Name, statusOf(&r),
+			cmp.Or(runview.Counts(r.Calls), console.Truncate(r.Command), "no calls"))))
+	}
+	return c.Confirm(strings.Join(lines, "\n") + " " + question)
 }
 
 func (c commands) runsCancelCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "cancel NAME", Short: "Cancel a run, and stop its program",
+		Use: "cancel NAME...", Short: "Cancel runs, and stop their programs",
 		Long: `Cancel the unfinished tasks of a run, after asking for confirmation. Tasks that its program sends later
-are cancelled, too, and the program stops with an error.`,
-		Example: `  pytasks runs cancel search-3fa2c1d0 --yes`,
+are cancelled, too, and the program stops with an error. A pattern stands for the runs that have not ended.`,
+		Example: `  pytasks runs cancel search-3fa2c1d0 --yes
+  pytasks runs cancel prep 'train-*'`,
 	})
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
-	return c.withRun(cmd, runOwnerFlag(cmd), func(ctx context.Context, api *client.Client, r *wire.Run) error {
-		if err := c.confirmRun(r, "Cancel?", *yes); err != nil {
+	isRunning := func(r wire.Run) bool { return r.Status == wire.RunRunning }
+	return c.withRuns(cmd, runOwnerFlag(cmd), isRunning, func(ctx context.Context, api *client.Client, runs []wire.Run) error {
+		if err := c.confirmRuns("Cancel?", *yes, runs...); err != nil {
 			return err
 		}
-		answer, err := api.CancelRun(ctx, r.Owner, r.Name)
-		if err != nil {
+		var cancelling errgroup.Group // each request waits for the last save of its program
+		cancelling.SetLimit(parallelCancels)
+		answers := make([]*wire.RunCancellation, len(runs))
+		for i, r := range slices.Backward(runs) { // newer ones may wait for the others, and would start in their place
+			cancelling.Go(func() error {
+				answer, err := api.CancelRun(ctx, r.Owner, r.Name)
+				if err == nil {
+					answers[i] = answer
+				}
+				return err
+			})
+		}
+		err, total, text := cancelling.Wait(), wire.RunCancellation{}, ""
+		for i, answer := range answers {
+			if answer != nil {
+				total.Cancelled += answer.Cancelled
+				text += fmt.Sprintf("cancelled %s, with %s\n", term.Printable(runs[i].Name), console.Plural(answer.Cancelled, "task"))
+			}
+		}
+		if text == "" {
 			return err
 		}
-		return c.PrintEither(answer, "cancelled %s, with %s\n", term.Printable(r.Name), console.Plural(answer.Cancelled, "task"))
+		return errors.Join(err, c.PrintEither(total, "%s", text))
 	})
 }
 
@@ -234,11 +247,11 @@ the calls that its program has never sent, start the program again.`,
 		Example: `  pytasks runs retry search-3fa2c1d0 --yes`,
 	})
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
-	return c.withRun(cmd, new(string), func(ctx context.Context, api *client.Client, r *wire.Run) error {
-		if err := c.confirmRun(r, "Retry?", *yes); err != nil {
+	return c.withRuns(cmd, new(string), nil, func(ctx context.Context, api *client.Client, runs []wire.Run) error {
+		if err := c.confirmRuns("Retry?", *yes, runs...); err != nil {
 			return err
 		}
-		answer, err := api.RetryRun(ctx, r.Name)
+		answer, err := api.RetryRun(ctx, runs[0].Name)
 		if err != nil {
 			return err
 		}

@@ -121,6 +121,9 @@ func (c commands) configureSpread(cmd *cobra.Command, o *execOptions, s *spread.
 	if err := cmp.Or(taskErr, envErr, tokenErr, dirErr, o.chooseFolder(cmd.Flags())); err != nil {
 		return nil, err
 	}
+	if err := c.refuseRuns(cmd.Context(), task.After); err != nil {
+		return nil, err
+	}
 	for _, dir := range append(slices.Clone(o.data), o.run.Folder.Path) {
 		if _, err := os.Stat(dir); err != nil && dir != "" && o.run.Folder.File == "" {
 			return nil, console.Usagef("there is no folder %s", dir)

@@ -3,8 +3,6 @@ package programs
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -16,7 +14,6 @@ import (
 	"pytasks/node/cli/internal/execrun"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/spread"
-	"pytasks/node/client"
 )
 
 // notForSubmit are more task options that make no sense for a program. It never runs again after its own failure.
@@ -37,6 +34,7 @@ and gets the results of its finished calls. So it does if you submit it again wi
 		Example: `  pytasks submit --run study python study.py
   pytasks submit --spread python uses_multiprocessing.py
   pytasks submit --detach --gpu 1 --memory 16GB python train.py --epochs 50
+  pytasks submit --detach --after prep python train.py
   pytasks submit 'make data && python fit.py > fit.txt'`,
 	})
 	o := execOptions{once: true, retries: 1, run: execrun.Config{MaxArgs: 1}}
@@ -49,6 +47,7 @@ and gets the results of its finished calls. So it does if you submit it again wi
 	addWorkersFlag(flags, &settings)
 	o.addProgramFlags(flags)
 	o.addCommonFlags(flags, slices.Concat(notForExec, notForSubmit))
+	flags.Lookup("after").Usage = "start when the program of this run has succeeded, and with its files; can be repeated"
 	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
 		if err := c.configureSubmit(cmd, &o, args); err != nil {
 			return err
@@ -61,6 +60,9 @@ and gets the results of its finished calls. So it does if you submit it again wi
 			o.run.Environment, o.run.Env = localenv.Local, append(o.run.Env, settings.Variable())
 		case settings.Workers != 0:
 			return console.Usagef("--workers needs --spread")
+		}
+		if err := c.followPrograms(cmd.Context(), o.run.API, &o.run.Task); err != nil {
+			return err
 		}
 		if *noRestart {
 			o.run.Task.Retry = &wire.Retry{MaxAttempts: 1, On: []string{}}
@@ -124,39 +126,4 @@ func (c commands) configureSubmit(cmd *cobra.Command, o *execOptions, args []str
 		o.run.Folder.Path, o.run.Folder.File = ".", ""
 	}
 	return err
-}
-
-func (c commands) runsAttachCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
-		Use: "attach NAME", Short: "Get the output and the files of a submitted program",
-		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
-the files that it has written, and exit with its status, or with 255 if pytasks fails. Ctrl-C leaves the
-program running. You can attach from any machine, and as often as you like, but only to your own runs.
-
-A folder gets the files once. If they conflict with it, or if it belongs to another project, they all go
-into a new folder with the name of the run.`,
-		Example: `  pytasks runs attach study`,
-	})
-	cfg := execrun.Config{Getenv: c.Getenv}
-	cmd.Flags().StringVar(&cfg.Folder.Path, "folder", "",
-		"put the files into this folder (default: the one that was submitted if you are in it, or the working directory)")
-	attach := c.withRun(cmd, new(string), func(ctx context.Context, api *client.Client, r *wire.Run) (err error) {
-		if r.Program == "" {
-			return fmt.Errorf("the run %s was not made by `pytasks submit`; to get its results, start its program again", r.Name)
-		}
-		if cfg.Dir, err = workingDir(); err != nil {
-			return fmt.Errorf("find the working directory: %w", err)
-		}
-		cfg.API = api
-		return c.runExec(ctx, cfg, func(ctx context.Context, cfg execrun.Config) (int, error) {
-			return execrun.Attach(ctx, cfg, r)
-		})
-	}).RunE
-	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
-		err := attach(cmd, args)
-		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == wire.CodeNotFound {
-			refused.Message += " Only its owner can attach to a run."
-		}
-		return err
-	})
 }

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import os
 import sys
 
 SLOW_START = (
@@ -17,3 +20,19 @@ def tell(text: str) -> None:
     if text not in _told:
         _told.add(text)
         print("pytasks: " + text, file=sys.stderr)
+
+
+def untold(record: str, subjects: list[str]) -> list[str]:
+    """Returns the subjects of a notice that no earlier program has passed with the same record, a file in the cache."""
+    known: list[str] = []
+    with contextlib.suppress(OSError, ValueError), open(record) as file:
+        known = json.load(file)
+    new = sorted(set(subjects).difference(known))
+    with contextlib.suppress(OSError):  # then the next program says it again
+        if new:
+            os.makedirs(os.path.dirname(record), 0o700, exist_ok=True)
+            with open(record, "w") as file:
+                json.dump(known + new, file)
+        elif known:
+            os.utime(record)  # the cache forgets what is not used
+    return new

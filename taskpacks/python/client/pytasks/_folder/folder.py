@@ -19,7 +19,7 @@ from .._base import runtime, submitted
 from .._base.conventions import is_inside, relative
 from .._base.errors import READ_ONLY_DATA, SEND_DATA
 from .._base.interruptible import holding
-from .._base.notices import tell
+from .._base.notices import tell, untold
 from .._display.screens import shell, upload_of
 from .._environment.progress import largest_of, megabytes
 from . import locks, rules
@@ -222,10 +222,11 @@ class Folder:
         notable = [
             path for path in stayed if stayed[path] not in self.quiet and os.path.normpath(self.index.full(path)) != own
         ]
-        paths = sorted(notable, key=lambda path: (
+        new = [] if runtime.current().id else untold(self.index.file + ".told", notable)
+        paths = sorted(new, key=lambda path: (
             stayed[path] not in (rules.SECRET, rules.UNREADABLE), path.count("/"), path,
         ))
-        if paths and not runtime.current().id:
+        if paths:
             tell(
                 "not sending %s: version control, environments, caches and files that look secret stay here. To send"
                 " one, add a line such as !%s to %s"

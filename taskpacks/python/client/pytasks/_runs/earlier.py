@@ -18,6 +18,7 @@ from .._calls.future import TaskFuture
 from .._display.screens import display, shell
 from .._engine.calls import key_of
 from .._values.failures import ClusterError
+from .commit import report_start
 from .outside import UNWATCHED, Outside
 
 HALF = 11  # the characters of each half of a key
@@ -130,7 +131,7 @@ class Earlier:
         flags, self.counted = os.O_RDWR | os.O_CREAT | os.O_APPEND, 0
         self.shared = os.open(submitted.NOTES + "-calls", flags, 0o600) if submitted.is_own(nodes) else -1
         try:
-            run = json.loads(nodes.read("PUT", path, b'{"start":true}'))
+            run = json.loads(report_start(nodes, path))
         except ClusterError as err:
             if err.code not in ("no_such_path", "upgrade_needed"):
                 raise
