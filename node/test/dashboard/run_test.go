@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -69,13 +70,7 @@ func TestSubmittedProgram(t *testing.T) {
 	harness.NeedPython(t)
 	u := newUser(t)
 	ps := startCluster(t, nil, []string{"--cpus", "1"})
-	submit := exec.Command(harness.Program(t), "submit", "--addr", ps[0].URL, "--run", "study", "--environment", "nodes",
-		"--token", ps[0].Login(config.FirstUser, ps.AdminPassword()), "--detach",
-		`echo '<i>so far</i>' | tee '<img src=x>'; $PYTASKS_SAVE; echo saved >&2; sleep 1000`)
-	submit.Dir, submit.Env = t.TempDir(), append(os.Environ(), "XDG_CACHE_HOME="+t.TempDir())
-	if out, err := submit.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	submit(t, ps[0], "--run", "study", `echo '<i>so far</i>' | tee '<img src=x>'; $PYTASKS_SAVE; echo saved >&2; sleep 1000`)
 	u.Goto(ps[0].URL + "/#runs/study")
 	u.signIn(config.FirstUser, ps.AdminPassword())
 	u.Until(`/<i>so far<.i>\s+saved/.test(document.querySelector("[role=log]")?.innerText)`)
@@ -83,6 +78,85 @@ func TestSubmittedProgram(t *testing.T) {
 	u.ClickNamed("button", "Cancel the run")
 	u.sees("Cancelled", "has written 1 file", "<img src=x>", "pytasks runs attach study")
 	u.seesNoMarkup()
+}
+
+// hostileFiles writes pages and pictures whose scripts would note that they have run, and a log that grows.
+const hostileFiles = `script='localStorage.ran = 1; fetch("/ran")'
+echo "<b id=injected>page</b><script>$script</script><img src=x onerror='$script'>" | tee report.html > page.png
+echo "$script" > code.js
+echo "<svg xmlns='http://www.w3.org/2000/svg' width='40' height='30' onload='$script'><script>$script</script></svg>" > plot.svg
+seq 100000 > loss.txt; printf 'a\0b' > model.pt
+$PYTASKS_SAVE
+python3 -c 'import sys, urllib.request; urllib.request.urlopen(sys.argv[1])' "$GATE"
+echo the next line >> loss.txt; $PYTASKS_SAVE; sleep 1000`
+
+func TestFilesOfRunningProgram(t *testing.T) {
+	harness.NeedPython(t)
+	u, gate := newUser(t), make(chan struct{})
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-gate:
+		case <-r.Context().Done():
+		}
+	}))
+	t.Cleanup(server.Close)
+	ps := startCluster(t, nil, []string{"--cpus", "1"})
+	submit(t, ps[0], "--run", "study", "--env", "GATE="+server.URL, hostileFiles)
+	submit(t, ps[0], "--run", "later", "--after", "study", "echo '<i>later</i>'")
+	u.Goto(ps[0].URL + "/#runs")
+	u.signIn(config.FirstUser, ps.AdminPassword())
+	u.sees("waits for run study", "echo '<i>later</i>'")
+	u.seesNoMarkup()
+
+	u.ClickNamed("link", "study")
+	u.sees("has written 6 files", "99999\n100000", "This is no text.")
+	u.Until(`[...document.querySelectorAll(".saved pre")].some((pre) => pre.innerText.startsWith("<b id=injected>page</b><script>"))`)
+	u.Until(`document.querySelector("img[alt='plot.svg']").naturalWidth === 40`)
+	u.Until(`!document.querySelector(".saved pre:empty") && !document.body.innerText.includes("\n50000\n")`)
+	u.Screenshot("run-files")
+	close(gate)
+	u.sees("100000\nthe next line")
+	u.ClickNamed("button", "Show plot.svg large")
+	u.Until(`document.querySelector("dialog img").naturalWidth === 40`)
+	if got := u.Eval(`localStorage.ran || document.querySelector("#injected, main script, iframe, object")?.outerHTML || ""`); got != "" {
+		t.Errorf("a file has become a part of the page: %s", got)
+	}
+	for _, r := range u.Requests() {
+		if strings.HasSuffix(r.URL, "/ran") {
+			t.Errorf("a file's script has requested %s", r.URL)
+		}
+	}
+
+	var run wire.Run
+	if err := ps[0].GetJSON("/runs/study", &run); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"report.html", "plot.svg", "code.js"} { // for a browser that opens the address itself
+		request, _ := http.NewRequestWithContext(t.Context(), "GET", ps[0].URL+"/task/"+run.Program+"/saved?path="+name, nil)
+		request.Header.Set("Authorization", "Bearer "+ps[0].Token)
+		answer, err := http.DefaultClient.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		answer.Body.Close()
+		h := answer.Header
+		if answer.StatusCode != http.StatusOK || !strings.HasPrefix(h.Get("Content-Disposition"), "attachment") ||
+			!strings.HasPrefix(h.Get("Content-Security-Policy"), "sandbox;") || strings.Contains(h.Get("Content-Type"), "script") {
+			t.Errorf("%s: got %s with %v, want an attachment in a sandbox", name, answer.Status, h)
+		}
+	}
+}
+
+// submit submits a program from an empty folder.
+func submit(t *testing.T, p *harness.Process, args ...string) {
+	t.Helper()
+	cmd := exec.Command(harness.Program(t), append([]string{
+		"submit", "--addr", p.URL, "--token", p.Token, "--environment", "nodes", "--detach",
+	}, args...)...)
+	cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), "XDG_CACHE_HOME="+t.TempDir())
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 }
 
 func (u user) seesNoMarkup() {

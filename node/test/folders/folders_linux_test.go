@@ -159,6 +159,22 @@ func TestRestartedProgram(t *testing.T) {
 	}
 }
 
+func TestExperiments(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	user.orChosen(t).newCluster(t, 3).run(t, nil, "experiments.py", "Live", "Chains", "Lists")
+}
+
+func TestChainsOnEachMachine(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	for _, m := range machines(t, translated, root, blindUser) {
+		t.Run(m.Name, func(t *testing.T) {
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "experiments.py", "Chains", "ChainRestarts")
+		})
+	}
+}
+
 func TestRestartedNode(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()

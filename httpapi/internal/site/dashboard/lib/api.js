@@ -48,7 +48,8 @@ const valuesHeader = "Pytasks-Values";
 const hasTags = (answer) => answer.headers.has(valuesHeader);
 const bodyOf = async (answer) => json.parse(await answer.text(), { isPlain: !hasTags(answer) });
 
-// blob returns the file at a path. It throws an error instead of loading more than maxBytes.
+// blob returns the file at a path. It throws an error instead of loading more than maxBytes. The option range
+// asks for a part, such as "-100" for the last bytes.
 export async function blob(path, { maxBytes = Infinity, ...options } = {}) {
   const answer = await request("GET", path, undefined, options);
   if (answer.headers.get("Content-Length") <= maxBytes) return answer.blob();
@@ -128,6 +129,7 @@ async function request(method, path, query, options = {}) {
   let { body } = options;
   const headers = options.accept ? { Accept: options.accept } : {};
   if (options.exact) headers[valuesHeader] = "exact";
+  if (options.range) headers.Range = "bytes=" + options.range;
   if (method === "POST") headers["Idempotency-Key"] = randomText();
   if (body !== undefined && !(body instanceof Blob)) {
     headers["Content-Type"] = "application/json";
@@ -139,7 +141,8 @@ async function request(method, path, query, options = {}) {
     if (token) headers.Authorization = "Bearer " + token;
     let failure;
     try {
-      const answer = await fetchWithin(timeout, path + queryText(query), { method, headers, body, signal, credentials: "omit" });
+      const cache = options.range ? "no-store" : "default"; // Chrome fails to renew the cached end of a file that has grown
+      const answer = await fetchWithin(timeout, path + queryText(query), { method, headers, body, signal, cache, credentials: "omit" });
       if (answer.ok) return answer;
       failure = new APIError(answer.status, await bodyOf(answer).catch(() => ({})));
     } catch (err) {

@@ -7,7 +7,7 @@ import { badge, time } from "./ui.js";
 
 export const runAddress = (name, owner) => "#runs/" + encodeURIComponent(name) + queryText({ owner: owner || anonymous });
 
-export const runBadge = ({ status }) => badge({ RUNNING: "STARTED", CANCELLED: "REVOKED" }[status] || status);
+export const runBadge = ({ status, waiting }) => badge({ RUNNING: waiting ? "PENDING" : "STARTED", CANCELLED: "REVOKED" }[status] || status);
 
 // phases are the parts of a task's time, in their order. Each has a colour --phase-NAME in style.css.
 export const phases = ["waiting", "environment", "importing", "transfer", "computing"];
@@ -41,8 +41,8 @@ export const runTable = (runs, className = "") => h("div", { class: "table run-l
 const row = (run) => h("tr", { key: run.owner + "/" + run.name },
   h("td", { class: "wide" }, runBadge(run)),
   h("td", { class: "breakable" }, h("a", { href: runAddress(run.name, run.owner) }, run.name),
-    h("div", { class: "hint wide" }, run.types.join(", ")), h("div", { class: "phone-only" }, runBadge(run))),
-  h("td", {}, progressBar(run.calls), h("div", { class: "hint" }, doneInWords(run.calls),
+    h("div", { class: "hint wide" }, run.command?.slice(0, 100) || run.types.join(", ")), h("div", { class: "phone-only" }, runBadge(run))),
+  h("td", {}, progressBar(run.calls), h("div", { class: "hint" }, (run.waiting && run.pending_reason) || doneInWords(run.calls),
     run.calls.running > 0 && `, ${count(run.calls.running)} running`,
     run.calls.failed > 0 && [", ", h("span", { class: "failed" }, count(run.calls.failed), " failed")])),
   h("td", { class: "wide breakable" }, run.owner || "–"),

@@ -15,7 +15,7 @@ import { Exact, print } from "./json.js";
 import { actionButton, copyButton, dialog, dialogButtons, say } from "./ui.js";
 
 const step = 30; // entries that are shown at once
-const maxPicture = 5_000_000; // bytes; larger ones can be downloaded
+export const maxPicture = 5_000_000; // bytes; larger ones can be downloaded
 const pictures = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/svg+xml", "image/avif"];
 
 // filesOf returns the fileAt for the arguments and the result of a task.
@@ -134,7 +134,7 @@ function table(columns, rows) {
 }
 
 // file shows a picture, or the name and the size of another file.
-function file(ref, fileAt) {
+export function file(ref, fileAt) {
   const isPicture = pictures.includes(ref.type) && ref.size <= maxPicture;
   return h("figure", { class: "file" },
     isPicture && h("button", { type: "button", class: "picture", "aria-label": `Show ${ref.name} large`, onclick: enlarge },

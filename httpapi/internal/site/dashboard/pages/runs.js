@@ -8,7 +8,7 @@ import { card, time } from "../lib/ui.js";
 import { showRun } from "./runs/one.js";
 
 const statuses = {
-  "": "All", RUNNING: "Running", FAILURE: "Failed", SUCCESS: "Succeeded", STOPPED: "Stopped", CANCELLED: "Cancelled",
+  "": "All", RUNNING: "Running", WAITING: "Waiting", FAILURE: "Failed", SUCCESS: "Succeeded", STOPPED: "Stopped", CANCELLED: "Cancelled",
 };
 const firstLimit = 20, maxLimit = 1000; // runs
 

@@ -17,6 +17,7 @@ export async function showRun(page) {
   if (/^\.{1,2}$|\//.test(name)) return missing(page, name); // no run has such a name, and it would change the path
   const owner = page.query.get("owner") === "" ? anonymous : page.query.get("owner"); // null is the user
   const view = { page, name, owner, path: "runs/" + encodeURIComponent(name) };
+  view.draw = () => draw(view);
   view.load = (window) => get(view.path + "/timeline", { owner, consistency: "stale", ...window }, { signal: page.signal });
   await page.live((consistency) => refresh(view, consistency), 1000);
 }
@@ -124,8 +125,10 @@ function progress(run) {
         name === "waiting" && calls.unsent > 0 && ` (${count(calls.unsent)} still in the program)`))),
     run.pending_reason && notice("warning", withCode(sentence(run.pending_reason))),
     facts(
+      ["Command", run.command && h("code", { class: "breakable" }, run.command)],
+      ["Commit", run.commit?.replace("-dirty", ", with uncommitted changes")],
       ["Started", [time(run.started_at), run.owner && ` by ${run.owner}`, run.starts > 1 && `, start ${count(run.starts)}`]],
-      [run.status === "RUNNING" ? "Running for" : "Took", duration(seconds)],
+      [run.waiting ? "Waiting for" : run.status === "RUNNING" ? "Running for" : "Took", duration(seconds)],
       ["Kept until", run.kept_until && [new Date(run.kept_until).toLocaleString(), !run.fetched && ", not fetched yet"]],
       ["Deleted early", run.deleted_early && `${count(run.deleted_early)} of its tasks, to make room`],
       ["CPU time", usage.cpu_seconds && duration(usage.cpu_seconds)],
