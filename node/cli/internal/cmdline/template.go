@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"mvdan.cc/sh/v3/syntax"
 )
 
 // Options say how to read a command.
@@ -79,7 +81,9 @@ func Parse(words []string, o Options) (*Template, error) {
 	o.Names = nil
 	if o.Quote {
 		for i, w := range words {
-			if m := findPlaceholders(w, o.Replace); o.Sources == 0 || len(m) != 1 || m[0][1]-m[0][0] != len(w) {
+			if isSyntax := i == 0 && (syntax.IsKeyword(w) || strings.Contains(w, "=")); o.Sources == 0 && !isSyntax {
+				words[i] = Quote(w) // `pytasks runs` shows the command
+			} else if m := findPlaceholders(w, o.Replace); o.Sources == 0 || len(m) != 1 || m[0][1]-m[0][0] != len(w) {
 				words[i] = quoteAlways(w)
 			}
 		}

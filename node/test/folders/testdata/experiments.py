@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import time
+import unittest
 
 import submitted
 from submitted import SAVE, Submitting
@@ -213,3 +214,7 @@ class Lists(Experiments):
         self.assertIn("not sending .env:", self.errors)
         self.output("pool.py")
         self.assertEqual([commit_of(name) for name in ("c", "pool")], [head + ", with uncommitted changes"] * 2)
+
+
+if __name__ == "__main__":
+    unittest.main()
