@@ -27,7 +27,7 @@ var shortHelp = map[string]string{
 	"pytasks dev":           "http cpus memory gpus python anonymous isolation task-read task-write",
 	"pytasks up":            "name cpus memory shared set ssh-option yes",
 	"pytasks spread":        "workers run cpu memory gpu where timeout env folder data shared environment addr",
-	"pytasks submit":        "run detach spread cpu memory gpu where timeout env folder data environment addr",
+	"pytasks submit":        "run after detach spread cpu memory gpu where timeout env folder data environment addr",
 	"pytasks runs":          "attach cancel ls retry show undo limit owner status watch addr json",
 	"pytasks exec":          "array jobs dry-run run folder data environment input env cpu memory gpu timeout retries addr",
 	"pytasks call":          "wait logs cpu memory gpu where timeout max-attempts delay tag addr json",

@@ -187,18 +187,18 @@ func (r *run) bringFiles(ctx context.Context, j *job) error {
 		}
 		defer r.folder.Close()
 	}
-	if err := r.bringEarlier(ctx, j.task); err != nil {
+	if err := r.bringEarlier(ctx, j.task, localfolder.Attach); err != nil {
 		return err
 	}
-	return r.receive(ctx, j.task, true)
+	return r.receive(ctx, j.task, localfolder.Attach, true)
 }
 
 // bringEarlier brings the files with which a program has started, because its own changes build on them.
-func (r *run) bringEarlier(ctx context.Context, t *client.Task) error {
+func (r *run) bringEarlier(ctx context.Context, t *client.Task, when localfolder.Occasion) error {
 	for i := 0; i < len(t.Inputs) && len(t.Changes) > 0; i++ {
 		earlier, err := r.API.Task(ctx, t.Inputs[i], 0)
 		if err == nil && earlier.Program {
-			err = r.receive(ctx, earlier, false)
+			err = r.receive(ctx, earlier, when, false)
 		}
 		if err != nil && !hasCode(err, wire.CodeNotFound) {
 			return err
@@ -208,7 +208,7 @@ func (r *run) bringEarlier(ctx context.Context, t *client.Task) error {
 }
 
 // receive brings the files of a program, and marks its run as fetched. Without again, it skips files that the user has.
-func (r *run) receive(ctx context.Context, t *client.Task, again bool) error {
+func (r *run) receive(ctx context.Context, t *client.Task, when localfolder.Occasion, again bool) error {
 	var of *wire.Run
 	err := patiently(ctx, func() (err error) {
 		of, err = r.API.Run(ctx, "", t.Run)
@@ -217,7 +217,7 @@ func (r *run) receive(ctx context.Context, t *client.Task, again bool) error {
 	if err != nil || !again && (of.Fetched || of.Program != t.ID) {
 		return err
 	}
-	if _, err := r.folder.ReceiveProgram(ctx, t, localfolder.Attach, of.Fetched); err != nil {
+	if _, err := r.folder.ReceiveProgram(ctx, t, when, of.Fetched); err != nil {
 		return err
 	}
 	marking, stop := context.WithTimeout(ctx, reportTime)

@@ -139,7 +139,7 @@ func (r *run) takeOver(ctx context.Context, earlier *client.Task) error {
 		return nil
 	}
 	if !r.wasFetched {
-		if err := r.bringEarlier(ctx, earlier); err != nil {
+		if err := r.bringEarlier(ctx, earlier, localfolder.BeforeNext); err != nil {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"pytasks/httpapi/wire"
@@ -87,6 +88,11 @@ func (c *Copy) open() (program string, err error) {
 	}
 	if localfile.IsLocked(c.record) {
 		return "", fmt.Errorf("another attach already keeps %s up to date", dir)
+	}
+	for _, other := range others { // what a killed download has left
+		if strings.HasPrefix(other.Name(), recordFile+"-") {
+			_ = c.root.Remove(other.Name())
+		}
 	}
 	for lines, f := json.NewDecoder(c.record), (copied{}); lines.Decode(&f) == nil; f = (copied{}) {
 		if program, c.files[f.Path] = cmp.Or(program, f.Program), f; !c.isIntact(f) {

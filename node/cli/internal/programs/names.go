@@ -145,7 +145,8 @@ func (c commands) refuseRuns(ctx context.Context, after []string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := api.Run(ctx, "", word); err == nil {
+		_, noTask := api.Task(ctx, word, 0)
+		if _, err := api.Run(ctx, "", word); err == nil && noTask != nil {
 			return console.Usagef("--after %s: only `pytasks submit` can wait for a run; here, give the id of a task", word)
 		}
 	}
