@@ -133,3 +133,20 @@ func TestUnqueuedParts(t *testing.T) {
 		})
 	}
 }
+
+// TestDemandWithinLimitKey: a task with a timeout that no fleet offers does not hide the others with its limit key.
+func TestDemandWithinLimitKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newMapDesk(t)
+		for _, timeout := range []time.Duration{time.Hour, time.Minute, time.Minute} {
+			d.queue(d.task("p.f", limited("a", 64), needing(amounts(4, 0, 0)), timeoutAfter(timeout)))
+		}
+		got := map[int64]int{}
+		for _, w := range d.Unplaced() {
+			got[w.TimeoutMs] += w.Count
+		}
+		if len(got) != 2 || got[3_600_000] != 1 || got[60_000] != 2 {
+			t.Errorf("got these numbers of tasks by timeout: %v; want 1 of an hour, and 2 of a minute", got)
+		}
+	})
+}

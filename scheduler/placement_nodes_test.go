@@ -176,6 +176,55 @@ func TestTimeLimit(t *testing.T) {
 	})
 }
 
+// TestTimeLimitWithinLimitKey: tasks that are too long for every node do not hold back the others with their key,
+// which start in order.
+func TestTimeLimitWithinLimitKey(t *testing.T) {
+	for _, running := range []int{1, 64} {
+		serveGroups(t, []float64{2}, func(r *factory) {
+			r.beatWithLimit(1, time.Minute)
+			key := limited("a", uint32(running))
+			long := []*fsm.NewTask{r.task("p.f", timeoutAfter(time.Hour))}
+			for i := range 3 * maxPassedOver {
+				long = append(long, r.task("p.f", key, timeoutAfter(time.Minute), func(n *fsm.NewTask) { n.Key[13] = byte(1 + i>>8) }))
+			}
+			first, between := r.task("p.f", key, timeoutAfter(50*time.Second)), r.task("p.f", key, timeoutAfter(time.Hour))
+			second, third := r.task("p.f", key), r.task("p.f", key, timeoutAfter(time.Second))
+			r.do(submit(long...), submit(first, between, second, third))
+			r.do(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: first.Key, Attempt: 1, Reason: fsm.ReasonCutOff}}})
+			for short := keysOf(first, second, third); len(short) > 0; short = short[1:] {
+				started := min(running, 2, len(short))
+				r.is(fsm.Status_STARTED, short[:started]...)
+				r.is(fsm.Status_PENDING, short[started:]...)
+				r.do(finish(short[0], r.record(short[0]).Attempt, time.Second))
+			}
+			r.is(fsm.Status_PENDING, keysOf(append(long, between)...)...)
+		})
+	}
+}
+
+// TestTimeLimitKeepsOrderOfLimitKey: a task that only waits for room stays the first of its key.
+func TestTimeLimitKeepsOrderOfLimitKey(t *testing.T) {
+	serveGroups(t, []float64{1, 1}, func(r *factory) {
+		r.beatWithLimit(1, time.Minute)
+		busy := r.task("p.f", timeoutAfter(time.Hour))
+		long, short := r.task("p.f", limited("a", 1), timeoutAfter(time.Hour)), r.task("p.f", limited("a", 1))
+		r.do(submit(busy, long, short))
+		r.is(fsm.Status_PENDING, keysOf(long, short)...)
+		r.do(finish(fsm.Key(busy.Key), 1, time.Second))
+		r.is(fsm.Status_STARTED, fsm.Key(long.Key))
+	})
+}
+
+// TestOtherNeedsWithinLimitKey: a task whose resources or labels no node has does not hold back its key.
+func TestOtherNeedsWithinLimitKey(t *testing.T) {
+	serveGroups(t, []float64{1}, func(r *factory) {
+		key := limited("a", 1)
+		plain := r.task("p.f", key)
+		r.do(submit(r.task("p.f", key, needing(amounts(1, 0, 1))), r.task("p.f", key, where("zone=x")), plain))
+		r.is(fsm.Status_STARTED, fsm.Key(plain.Key))
+	})
+}
+
 // TestTimeLimitFindsRequeuedTask: a task starts that returns to a place which the leader has passed.
 func TestTimeLimitFindsRequeuedTask(t *testing.T) {
 	serve(t, Config{}, []uint32{2}, func(t *testing.T, r *reign) {

@@ -59,6 +59,8 @@ type Placer struct {
 	tooLong   map[*fsm.Line]passedOver // see passOver
 	assigned  int                      // number of pending tasks that got a node, for oldestEvery
 
+	tooLongAfter map[fsm.Key]passedOver // the tasks that follow one with their limit key, see overtake
+
 	slowStarts []slowStart // the recent ones
 	shortlists map[fsm.QueueKey]*shortlist
 	lastWorker recent[fsm.QueueKey, uint32] // that got a task of a queue with a shortlist
@@ -75,7 +77,7 @@ type Placer struct {
 // New returns the Placer of a new leader.
 func New(cfg Config) *Placer {
 	return &Placer{
-		cfg: cfg, state: cfg.State, turns: newTurns(),
+		cfg: cfg, state: cfg.State, turns: newTurns(), tooLongAfter: map[fsm.Key]passedOver{},
 		packKeys: packKeys{}, tooLong: map[*fsm.Line]passedOver{}, lastPicked: map[uint32]uint64{},
 		shortlists:   map[fsm.QueueKey]*shortlist{},
 		flight:       flight{map[fsm.Key]bool{}, map[fsm.QueueKey]int{}, map[uint32]fsm.Load{}, map[limitID]int{}},

@@ -72,6 +72,7 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 // times a second. clockMs is the time by the members' clocks.
 func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
+	maps.DeleteFunc(p.tooLongAfter, func(_ fsm.Key, o passedOver) bool { return now.After(o.until) })
 	p.reviewOutcomes(now)
 	maps.DeleteFunc(p.lastPicked, func(number uint32, _ uint64) bool {
 		n := p.state.Node(number)

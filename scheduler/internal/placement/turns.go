@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"container/heap"
 	"math"
 	"slices"
@@ -282,7 +283,9 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, record *fsm.Task) {
 			continue
 		}
 		if maxTimeoutMs < math.MaxInt64 {
-			r.passOver(best, maxTimeoutMs)
+			if !r.overtake(best) {
+				r.passOver(best, maxTimeoutMs)
+			}
 			continue
 		}
 		best.tasks = best.tasks[1:]
@@ -459,7 +462,7 @@ const (
 
 // passedOver describes the tasks at the start of a line that were too long for all nodes with room.
 type passedOver struct {
-	last       uint64    // Place of the last one
+	last       uint64    // Place of the last one; its Order in Placer.tooLongAfter
 	shortestMs int64     // of their timeouts
 	until      time.Time // when to forget this
 }
@@ -486,4 +489,32 @@ func (r *Round) passOver(s *pendingLine, maxTimeoutMs int64) {
 	if r.passedOver++; r.passedOver >= maxPassedOver {
 		s.tasks, s.passed, s.more = nil, nil, false
 	}
+}
+
+// overtake replaces the next task of a line if it is too long for every node, busy or not. Its place goes to the first
+// task with its limit key that is not, because the line does not show that one. It returns false if nothing has changed.
+func (r *Round) overtake(s *pendingLine) bool {
+	first := s.tasks[0]
+	fits := func(task fsm.PendingTask) bool { return len(r.ableFor(task.Queue, task.Owner, r.timeoutOf(task))) > 0 }
+	if first.LimitKey == "" || fits(first) {
+		return false
+	}
+	last, known := first, cmp.Or(r.tooLongAfter[first.Key], passedOver{last: first.Order, until: r.now.Add(rescanAfter)})
+	for last.Order = known.last; r.passedOver < maxPassedOver; r.passedOver++ {
+		next, ok := r.state.NextOfKey(last)
+		switch {
+		case !ok:
+			return false
+		case r.isAssigning(next.Key):
+			s.tasks, s.passed = s.tasks[1:], append(s.passed, next)
+			return true
+		case fits(next):
+			s.tasks[0], s.tasks[0].Place = next, first.Place
+			return true
+		}
+		last, known.last, known.until = next, next.Order, known.until.Add(rescanPerTask)
+		r.tooLongAfter[first.Key] = known
+	}
+	s.tasks, s.passed, s.more = nil, nil, false
+	return true
 }

@@ -158,10 +158,16 @@ func (s *survey) mayServe(w *Worker, t *Waiting) bool {
 func (s *survey) countStartable() (held map[string]bool) {
 	held, lines := map[string]bool{}, s.state.StartableLines()
 	for line, n := range lines {
-		first, isHeld := s.startOf(line, min(n, 1+maxTimeoutsRead/len(lines)))
+		most := min(n, 1+maxTimeoutsRead/len(lines))
+		first, isHeld := s.startOf(line, most)
 		if isHeld {
 			held[line.Owner] = true
 			continue
+		}
+		for i := 0; i < len(first) && len(first) < most; i++ { // a line shows only the first task of each limit key
+			if next, ok := s.state.NextOfKey(first[i]); ok {
+				first = append(first, next)
+			}
 		}
 		last := new(tally)
 		for _, p := range first {
