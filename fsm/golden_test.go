@@ -198,7 +198,7 @@ func goldenCommands() []*Command {
 		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
 			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true, ProgramTask: "train",
 			Program: &RunProgram{
-				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300, Parallel: 64,
+				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300, Parallel: 64, Active: true,
 				Correction: &RunCorrection{Done: 1, Failed: -2, Cancelled: -3, Running: -4},
 			},
 		}}},
@@ -277,7 +277,7 @@ func TestGoldenBefore(t *testing.T) {
 		"requeue":        func(c *Command) { c.GetRequeue().Lost, c.GetRequeue().Unchanged = nil, false },
 		"run_report": func(c *Command) {
 			r := c.GetRunReport()
-			r.Program.Correction, r.Program.Parallel, r.Fetched, r.ProgramTask = nil, 0, false, ""
+			r.Program.Correction, r.Program.Parallel, r.Program.Active, r.Fetched, r.ProgramTask = nil, 0, false, false, ""
 		},
 		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {

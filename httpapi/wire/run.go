@@ -16,7 +16,7 @@ const (
 	RunSuccess   = "SUCCESS"
 	RunFailure   = "FAILURE"
 	RunCancelled = "CANCELLED"
-	RunStopped   = "STOPPED" // its program has gone before it sent all calls
+	RunStopped   = "STOPPED" // its program has gone before it had all results
 )
 
 // RunWaiting selects the runs with Run.Waiting in a list. Their status is RunRunning.
@@ -26,7 +26,7 @@ const RunWaiting = "WAITING"
 type Run struct {
 	Name      string    `json:"name"`
 	Owner     string    `json:"owner" optional:"true"`
-	Status    string    `json:"status" enum:"RUNNING,SUCCESS,FAILURE,CANCELLED,STOPPED" doc:"STOPPED means that its program has gone before it sent all calls. More tasks can make any run RUNNING again, unless it was cancelled with POST /runs/{name}/cancel."`
+	Status    string    `json:"status" enum:"RUNNING,SUCCESS,FAILURE,CANCELLED,STOPPED" doc:"STOPPED means that its program has gone before it had all results. More tasks can make any run RUNNING again, unless it was cancelled with POST /runs/{name}/cancel."`
 	Types     []string  `json:"types" doc:"The first three task types of its calls."`
 	Starts    int       `json:"starts,omitempty" doc:"How often a program has started it in order to resume it. All other fields are about the latest start."`
 	Program   string    `json:"program,omitempty" doc:"The id of the task of its latest submitted program."`
@@ -98,6 +98,7 @@ type RunReport struct {
 
 	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
 	Parallel   int            `json:"parallel,omitempty" doc:"How many tasks it would have in the cluster at once if the nodes had room; 0 if it holds none back for that reason. Its unsent calls then count for fleets and in pytasks_resource_demand, for 15 s. Ignored below cluster level 6."`
+	Active     bool           `json:"active,omitempty" doc:"It has yet to see its calls end, so more may follow. Unless a later report takes that back, the run ends as STOPPED. Ignored below cluster level 6."`
 	Fetched    bool           `json:"fetched,omitempty" doc:"The user has all results of this named run. Without other fields, the last report stays. Ignored while the run has unfinished tasks, and below cluster level 5. A new start or task takes it back."`
 	Program    string         `json:"program,omitempty" doc:"With fetched: the id of the submitted program whose output and files the user has. Other programs and later starts stay unfetched. Ignored below cluster level 6."`
 }

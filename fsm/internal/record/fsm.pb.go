@@ -16,13 +16,12 @@
 package record
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -2136,6 +2135,7 @@ type RunProgram struct {
 	Correction  *RunCorrection         `protobuf:"bytes,7,opt,name=correction,proto3" json:"correction,omitempty"`
 	// How many tasks it would have at once on a larger cluster; 0 if it holds none back for lack of room.
 	Parallel      int64 `protobuf:"varint,8,opt,name=parallel,proto3" json:"parallel,omitempty"`
+	Active        bool  `protobuf:"varint,9,opt,name=active,proto3" json:"active,omitempty"` // it has yet to see its calls end, so more may follow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2224,6 +2224,13 @@ func (x *RunProgram) GetParallel() int64 {
 		return x.Parallel
 	}
 	return 0
+}
+
+func (x *RunProgram) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
 }
 
 // RunCorrection is what to add to the counts of a run's calls. They are counted by task, but a program may take some
@@ -13335,7 +13342,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1e\n" +
 	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\x12'\n" +
 	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\x12\x1c\n" +
-	"\x06commit\x18\a \x01(\tB\x04\xc0\x8b$\x06R\x06commit\"\x96\x02\n" +
+	"\x06commit\x18\a \x01(\tB\x04\xc0\x8b$\x06R\x06commit\"\xb4\x02\n" +
 	"\n" +
 	"RunProgram\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
@@ -13347,7 +13354,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"correction\x18\a \x01(\v2\x1a.pytasks.fsm.RunCorrectionB\x04\xc0\x8b$\x05R\n" +
 	"correction\x12 \n" +
-	"\bparallel\x18\b \x01(\x03B\x04\xc0\x8b$\x06R\bparallel\"\x8b\x01\n" +
+	"\bparallel\x18\b \x01(\x03B\x04\xc0\x8b$\x06R\bparallel\x12\x1c\n" +
+	"\x06active\x18\t \x01(\bB\x04\xc0\x8b$\x06R\x06active\"\x8b\x01\n" +
 	"\rRunCorrection\x12\x18\n" +
 	"\x04done\x18\x01 \x01(\x12B\x04\xc0\x8b$\x05R\x04done\x12\x1c\n" +
 	"\x06failed\x18\x02 \x01(\x12B\x04\xc0\x8b$\x05R\x06failed\x12\"\n" +

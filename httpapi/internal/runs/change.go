@@ -69,7 +69,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 	}
 	cmd.Fetched = body.Fetched && a.Rules.State.Level() >= fsm.Level5
 	if a.Rules.State.Level() >= fsm.Level6 {
-		cmd.ProgramTask, cmd.Program.Parallel = body.Program, int64(body.Parallel)
+		cmd.ProgramTask, cmd.Program.Parallel, cmd.Program.Active = body.Program, int64(body.Parallel), body.Active
 		cmd.Commit = fmt.Sprintf("%.100s", body.Commit)
 	}
 	if body == (wire.RunReport{Fetched: true, Program: body.Program}) {
@@ -181,7 +181,7 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	}
 	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped ||
 		v.Calls.Cancelled > int(r.Calls.Cancelled) && r.ProgramStatus == 0 {
-		answer.Warnings = append(answer.Warnings, "the program has not sent all of its calls; start it again to run them")
+		answer.Warnings = append(answer.Warnings, "the program may not have sent all of its calls; start it again to run them")
 	} else if err == nil && answer.Retried+len(answer.Skipped) == 0 {
 		answer.Warnings = append(answer.Warnings, nothingToRetry(v))
 	}

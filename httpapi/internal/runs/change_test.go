@@ -307,3 +307,18 @@ func TestReportParallel(t *testing.T) {
 		}
 	}
 }
+
+// TestActiveProgram: a run whose calls have all succeeded is a success only if its program has seen that.
+func TestActiveProgram(t *testing.T) {
+	c := newCluster(t)
+	c.must(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level6}}})
+	c.state.level = fsm.Level6
+	done := wire.RunCounts{Total: 4, Done: 4}
+	ask[wire.Run](c.ann, "PUT /runs/r", `{"total":4,"active":true}`)
+	c.end(c.ann.submit(`"run":"r","calls":4`), fsm.Status_SUCCESS)
+	c.ann.wantRun(wire.RunRunning, done)
+	c.ahead = time.Minute
+	c.ann.wantRun(wire.RunStopped, done)
+	ask[wire.Run](c.ann, "PUT /runs/r", `{"total":4}`)
+	c.ann.wantRun(wire.RunSuccess, done)
+}

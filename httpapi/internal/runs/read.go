@@ -124,9 +124,9 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 		v.Status = cmp.Or(endsOfPrograms[r.ProgramStatus], wire.RunRunning)
 	case r.Cancelled && (calls.Cancelled+v.Subtasks.Cancelled > 0 || sum(calls) == 0): // it may have ended before
 		v.Status = wire.RunCancelled
-	case calls.Waiting > 0 || sum(calls)+sum(&v.Subtasks) == 0:
+	case calls.Waiting > 0 || program.GetActive() || sum(calls)+sum(&v.Subtasks) == 0:
 		if v.Status = wire.RunRunning; now.Sub(time.UnixMilli(r.EndedMs)) > silence {
-			v.Status, v.Pending = wire.RunStopped, "its program has ended before it sent all calls; start it again"
+			v.Status, v.Pending = wire.RunStopped, "its program has ended before it had all results; start it again"
 		}
 	case calls.Failed > 0:
 		v.Status = wire.RunFailure

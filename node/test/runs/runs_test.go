@@ -73,7 +73,7 @@ func TestRunsWithLibraries(t *testing.T) {
 
 func TestEachWayGoesOnWithoutItsProgram(t *testing.T) {
 	harness.LeaveToTestAll(t)
-	check(t, start(t, 1), nil, "EachWayAhead")
+	check(t, start(t, 1), nil, "EachWayAhead", "Gone")
 }
 
 func TestResumeAcrossKilledLeader(t *testing.T) {

@@ -239,6 +239,31 @@ class Ahead(Waiting):
         self.assertTrue(api("GET", self.path())["fetched"])
 
 
+class Gone(Waiting):
+    def test_a_program_that_has_not_seen_its_calls_end_has_not_succeeded(self) -> None:
+        maps, paths = "for _ in range(2): pool.map(compute, range(2))", []
+        for options, loop, how in [
+            ("", maps, signal.SIGKILL), ("run=RUN", maps, signal.SIGKILL), ("run=RUN", maps, signal.SIGINT),
+            ("", "list(pool.imap(compute, (n for n in range(3) if n < 2 or time.sleep(100))))", signal.SIGKILL),
+        ]:
+            self.setUp()
+            running = self.waiting("""
+                from pytasks._runs.run import Run
+                Run.report = lambda run, report=Run.report: (report(run), print(flush=True))
+                with pytasks.Pool(%s) as pool:
+                    %s
+                """ % (options, loop), 0)
+            until(lambda: self.seen.count)
+            running.stdout.readline()
+            running.send_signal(how)
+            running.wait(60)
+            self.seen.go_on.set()
+            paths.append(self.path())
+        for path in paths:
+            until(lambda: api("GET", path)["status"] != "RUNNING")
+        self.assertEqual([api("GET", path)["status"] for path in paths], ["STOPPED"] * len(paths))
+
+
 class EachWayAhead(Waiting):
     def test_map(self):
         self.goes_on("pool_map(range(40), processes=2, run=RUN)", 2)

@@ -29,6 +29,7 @@ TICK = 0.5  # how often the thread looks at the runs, in seconds
 EVERY = 1.0  # between two requests of the same kind, in seconds
 STALLED = 5.0  # after so many seconds without an outcome, the display says why
 WARN_AFTER = 3.0  # a shorter run says only at its end that it has computed calls again, in seconds
+PAUSE = 3.0  # a program that has had no calls for less is probably between two rounds of a loop, in seconds
 RENEW = 5.0  # between two reports of a program that holds calls back, in seconds; the cluster believes one for 15
 ASK_AGAIN = 15.0  # whether a cluster has runs, in seconds
 
@@ -72,7 +73,7 @@ class Run(Meter):
         self.remote: Dict[str, int] = {}  # the counts of the cluster, if the program does not follow all calls
         self.follows_all = True
         self.wishes: Dict[int, tuple[int, float]] = {}  # see wish, with the time
-        self.may_wish = True  # nodes of 0.5.0 refuse a report with that
+        self.has_old_node = False  # those of 0.5.0 refuse a report with parallel or active
         self.moved_at, self.reported_at, self.read_at = self.began, 0.0, 0.0
         self.reported: Optional[Dict[str, Any]] = None
         self.is_left = self.is_tracked = self.is_cut = False  # is_cut: a map without a length has ended early
@@ -229,8 +230,14 @@ class Run(Meter):
             "preparing_seconds": round(preparing.seconds() - self.waited[0], 1),
             "uploading_seconds": round(uploading.seconds() - self.waited[1], 1),
             **({"correction": self.correction} if self.correction else {}),
-            **({"parallel": parallel} if parallel and self.may_wish and self.is_open else {}),
+            **({"parallel": parallel} if parallel and self.is_open and not self.has_old_node else {}),
+            **({"active": True} if self.is_active() and not self.has_old_node else {}),
         }
+
+    def is_active(self) -> bool:
+        """Reports whether the run would be incomplete if the program died now, or is because of Ctrl-C."""
+        has_more = self.is_busy() or None in self.plans.values() or time.monotonic() - self.moved_at < PAUSE
+        return self.is_left or self.is_open and has_more
 
     def is_due(self) -> bool:
         """Reports whether the cluster lacks something. It needs no report about a short run without incidents."""
@@ -242,14 +249,15 @@ class Run(Meter):
 
     def report(self) -> None:
         with tracker.reporting:  # so that the last report arrives last
+            self.reported = {}  # until the answer, so that end does not skip the last report
             report, self.reported_at = self.to_report(), time.monotonic()
             body = json.dumps({**report, "seconds": round(time.monotonic() - self.began, 3)}).encode()
             try:
                 self.nodes.read("PUT", self.path, body, patience=0 if self.is_open else 2)
                 self.reported = report
             except ClusterError as err:
-                if err.status == 400 and "parallel" in report:
-                    self.may_wish = False
+                if err.status == 400 and ("parallel" in report or "active" in report):
+                    self.has_old_node = True
                 else:
                     self.reports = is_temporary(err) and self.is_open
 
@@ -333,7 +341,7 @@ class Tracker:
     def is_idle(self, run: Run) -> bool:
         """Reports whether nothing is left to do until the program adds calls."""
         is_quiet = time.monotonic() - run.moved_at > STALLED and not uploading.threads and not preparing.threads
-        has_work = run.is_busy() and run.output is not None or (run.is_busy() or run.plans) and not is_quiet
+        has_work = run.is_active() or run.plans and not is_quiet
         return not run.is_open or not has_work and not run.is_due()
 
     def after_fork(self) -> None:

@@ -18,7 +18,7 @@ class Nodes:
         return ["http://node"]
 
     def read(self, method, path, body=b"", patience=None):
-        if method == "PUT" and self.is_old and b"parallel" in body:
+        if method == "PUT" and self.is_old and (b"parallel" in body or b"active" in body):
             raise ClusterError("unknown field", "bad_request", 400)
         if method == "PUT":
             self.reports.append(json.loads(body))
@@ -55,6 +55,31 @@ class Wishes(unittest.TestCase):
         run = self.begin(is_old=True)
         self.assertEqual(self.seconds(run, 11, wish=8), [None])
         self.assertEqual(self.nodes.reports[0]["total"], 100)
+
+    def test_a_program_is_active_until_it_has_had_no_calls_for_a_while(self) -> None:
+        run = self.begin()
+        self.seconds(run, 60, wish=0)
+        self.assertEqual([report.get("active") for report in self.nodes.reports], [True])
+        run.ended(done=100)
+        run.moved_at = self.now  # as the tracker does
+        self.assertEqual(self.seconds(run, 2, wish=0), [])
+        self.seconds(run, 60, wish=0)
+        self.assertEqual([report.get("active") for report in self.nodes.reports], [None])
+
+    def test_an_end_during_a_report_takes_it_back(self) -> None:
+        run, read = self.begin(), self.nodes.read
+
+        def end_meanwhile(*args: object, **kwargs: object) -> bytes:
+            self.nodes.read = read
+            read(*args, **kwargs)
+            run.ended(done=100)
+            with mock.patch.object(runs.cancel, "start", return_value=False):
+                run.end()
+            return b"{}"
+
+        self.nodes.read = end_meanwhile
+        run.report()
+        self.assertEqual([report.get("active") for report in self.nodes.reports], [True, None])
 
 
 if __name__ == "__main__":
