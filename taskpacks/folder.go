@@ -75,7 +75,7 @@ var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
 // Writes says which files of a program may be half written.
 type Writes struct {
 	// Open has the paths that are open for writing, except for appends and databases. The value is true if SIGINT will
-	// leave the file whole: the first process handles that signal, and only updates a file that it has found.
+	// leave the file whole: its processes handle that signal, and only update a file that they have found.
 	Open map[string]bool
 	// Since, unless it is zero, adds the files that were written from then on, if nobody knows whether they were closed.
 	Since time.Time

@@ -100,7 +100,9 @@ func (w *writeWatch) beforeInterrupt(pids []int) {
 	maps.DeleteFunc(now.Open, func(_ string, staysWhole bool) bool { return staysWhole && isAlive })
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.interrupt = &now
+	if w.interrupt = &now; len(pids) > 1 { // the exit status will not say whether the others were killed in their cleanup
+		now.Since = w.last.Since
+	}
 }
 
 // atEnd returns what may be half written after the program has ended like this.

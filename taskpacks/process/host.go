@@ -42,8 +42,8 @@ type Config struct {
 	Memory    int64         // bytes for all calls together, of which warm workers get what is left; 0 means the machine's
 	MaxResult int64         // limit for a result, in bytes; 0 means 1 MiB
 
-	// When the context of a call ends, its process gets SIGINT. After Soft, its process group gets
-	// SIGTERM, and after another Term, SIGKILL. 0 means 2 s each.
+	// When the context of a call ends, its worker or the process group of its command gets SIGINT. After
+	// Soft, the process group gets SIGTERM, and after another Term, SIGKILL. 0 means 2 s each.
 	Soft, Term time.Duration
 
 	// CPUs is how many CPUs the node gives to tasks. 0 means those of the machine.

@@ -33,11 +33,7 @@ signal.signal(signal.SIGINT, lambda *_: os._exit(7))
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
 start(lambda: (signal.sigwait([signal.SIGINT]), os._exit(7)))`,
 	}
-	found, err := exec.Command("python3", "-I", "-c", "import os, sys; print(os.path.realpath(sys.executable))").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	python := strings.TrimSpace(string(found))
+	python := realPython(t)
 	for name, source := range tests {
 		t.Run(name, func(t *testing.T) {
 			h := newHost(t, Config{Soft: time.Minute, Term: time.Second})
@@ -63,4 +59,37 @@ start(lambda: (signal.sigwait([signal.SIGINT]), os._exit(7)))`,
 			}
 		})
 	}
+}
+
+// The child blocks SIGINT, so each one that it gets from the node stays pending until it asks.
+func TestInterruptReachesEachProcessOnce(t *testing.T) {
+	const child = `
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
+os.write(2, b"ready ")
+while signal.sigwait([signal.SIGINT, signal.SIGTERM]) == signal.SIGINT: os.write(2, b"interrupted ")
+`
+	python := realPython(t)
+	for name, before := range map[string]func([]int){"running": nil, "frozen": func([]int) {}} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			out, err := newHost(t, Config{Soft: time.Second, Term: time.Minute}).RunStreams(ctx, Program{
+				Argv: []string{"/bin/sh", "-c", `trap : INT TERM; "$0" -I -c "$1"; exit 7`, python, child},
+				Read: []string{filepath.Dir(filepath.Dir(python))},
+			}, Streams{Stderr: onWrite(func(string) { cancel() }), BeforeInterrupt: before})
+			if got, want := strings.TrimSpace(string(out.Stderr)), "ready interrupted"; got != want || out.Exit != 7 {
+				t.Errorf("got %q, the status %d and %v; want %q and 7", got, out.Exit, err, want)
+			}
+		})
+	}
+}
+
+func realPython(t *testing.T) string {
+	t.Helper()
+	found, err := exec.Command("python3", "-I", "-c", "import os, sys; print(os.path.realpath(sys.executable))").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(found))
 }

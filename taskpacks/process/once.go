@@ -170,7 +170,7 @@ func (h *Host) RunStreams(ctx context.Context, program Program, s Streams) (Outp
 		})
 	}
 
-	g.BeforeInterrupt = s.BeforeInterrupt
+	g.IsCommand, g.BeforeInterrupt = true, s.BeforeInterrupt
 	release := g.StopWith(ctx, 1)
 	<-g.Done
 	ended()

@@ -58,8 +58,8 @@ func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 				continue
 			}
 			if t.noteOpen(h.name, pid, began); !t.isAlwaysWhole(c, h) {
-				staysWhole := pid == first && !h.onlyWrites && t.isUpdated(h.name) && handlesInterrupt(pid)
-				w.Open[h.name] = w.Open[h.name] || staysWhole
+				staysWhole, isShared := w.Open[h.name]
+				w.Open[h.name] = (staysWhole || !isShared) && t.isUpdated(h.name) && t.closesOnInterrupt(pid, first, h)
 			}
 		}
 		isHidden = isHidden || errors.Is(err, fs.ErrPermission) && stageOf(pid) == living
@@ -69,6 +69,15 @@ func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	}
 	isEnding := func(pid int) bool { return stageOf(pid) == ending }
 	return w, runtime.GOOS != "linux" || stageOf(first) == living && !slices.ContainsFunc(pids, isEnding)
+}
+
+// closesOnInterrupt reports whether a process gets the SIGINT for a group, and can then finish its update of a file. If
+// it is killed first, the trap must notice. That follows only the last opening, so the handle must come from there.
+func (t *tree) closesOnInterrupt(pid, group int, h handle) bool {
+	o := t.openingOf(h.name)
+	of, _ := unix.Getpgid(pid)
+	return of == group && !h.onlyWrites && handlesInterrupt(pid) && o.seenClosedAt.IsZero() &&
+		(pid == o.process || slices.Contains(withDescendants([]int{o.process}), pid))
 }
 
 // isAlwaysWhole reports whether a file that is open for writing can be saved at this moment.

@@ -31,7 +31,8 @@ type Group struct {
 	CutShort bool          // see process.Output.CutShort
 
 	Disconnected    bool             // it closed its connection to the node and did not exit, so the node killed it
-	BeforeInterrupt func(pids []int) // see process.Streams.BeforeInterrupt; set before StopWith
+	IsCommand       bool             // all of its processes get SIGINT, as from a terminal; set before StopWith
+	BeforeInterrupt func(pids []int) // see process.Streams.BeforeInterrupt; only for a command; set before StopWith
 
 	owner          *Owner
 	spec           Spec
@@ -172,21 +173,25 @@ func awaitIdle(limit time.Duration, pids ...int) {
 	}
 }
 
-// interrupt asks the process to stop.
+// interrupt asks a command to stop, or a worker to end its call.
 //
 // A process that continues after a stop repeats its system call. If the signal comes just before that, Python notes it,
 // and goes on waiting. So the signal must come during a stop, and that must not follow right after another one.
 func (g *Group) interrupt() {
-	if g.BeforeInterrupt == nil {
+	if !g.IsCommand {
 		g.signal(g.PID, syscall.SIGINT)
+		return
+	}
+	if g.BeforeInterrupt == nil {
+		g.signal(-g.PID, syscall.SIGINT)
 		return
 	}
 	g.pausing.Lock()
 	defer g.pausing.Unlock()
-	awaitIdle(50*time.Millisecond, g.PID)
+	awaitIdle(50*time.Millisecond, g.processes()...)
 	g.whileStopped(func(pids []int) {
 		g.BeforeInterrupt(pids)
-		g.whileRunning(func() { interruptStopped(g.PID) })
+		g.whileRunning(func() { interruptStopped(pids) })
 	})
 }
 

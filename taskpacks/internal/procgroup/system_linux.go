@@ -32,11 +32,13 @@ func sysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// interruptStopped sends SIGINT to the thread that would get it if the process were running. The kernel would give it
+// interruptStopped sends SIGINT to the thread that would get it if each process were running. The kernel would give it
 // to the first thread that wakes up, but Python needs it in its main thread.
-func interruptStopped(pid int) {
-	if procfs.IsZombie(pid) || procfs.Blocks(pid, syscall.SIGINT) || unix.Tgkill(pid, pid, syscall.SIGINT) != nil {
-		syscall.Kill(pid, syscall.SIGINT)
+func interruptStopped(pids []int) {
+	for _, pid := range pids {
+		if procfs.IsZombie(pid) || procfs.Blocks(pid, syscall.SIGINT) || unix.Tgkill(pid, pid, syscall.SIGINT) != nil {
+			syscall.Kill(pid, syscall.SIGINT)
+		}
 	}
 }
 

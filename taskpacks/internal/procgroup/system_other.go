@@ -25,7 +25,7 @@ func (killOnExit) close() {}
 
 func setIdlePolicy(int) {}
 
-func interruptStopped(pid int) { syscall.Kill(pid, syscall.SIGINT) }
+func interruptStopped(onlyLeader []int) { syscall.Kill(-onlyLeader[0], syscall.SIGINT) }
 
 func ownNice() int {
 	nice, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0)

@@ -45,9 +45,12 @@ class Submitting(Case):
     def submit(self, *args):
         return self.begin("submit", "--run", self.name, "--env", "WITNESS=%d" % self.witness.server_address[1], *args)
 
-    def program(self, functions, main, *flags):
+    def script(self, functions: str, main: str) -> None:
         main = textwrap.indent(textwrap.dedent(main), "    ")
         self.write({"story.py": PRELUDE + textwrap.dedent(functions) + "\nif __name__ == '__main__':\n" + main})
+
+    def program(self, functions, main, *flags):
+        self.script(functions, main)
         return self.submit(*flags, "python", "story.py")
 
     def attach(self, status=0):
@@ -327,6 +330,25 @@ class Restarts(Submitting):
         self.end(self.begin("node", "resume", "n1"))
         self.assertEqual(self.end(command), "saved\n")
         self.assertIn("node n1 is stopping", self.errors)
+
+    def test_an_interrupted_program_that_exits_with_0_has_not_succeeded(self) -> None:
+        def drain() -> None:
+            self.end(self.begin("node", "drain", "n1", "--timeout", "1s", "--force"))
+            self.end(self.begin("node", "resume", "n1"))
+
+        for flags, stop, status, want in [
+            ([], lambda: self.end(self.begin("runs", "cancel", self.name, "--yes")), 255, "CANCELLED"),
+            ([], lambda: self.end(self.begin("task", "cancel", self.describe()["program"])), 255, "CANCELLED"),
+            (["--timeout", "3s"], lambda: None, 124, "FAILURE"),
+            (["--no-restart"], drain, 255, "FAILURE"),
+        ]:
+            self.setUp()
+            self.script("", "try: print(flush=True); time.sleep(100)\nexcept KeyboardInterrupt: pass")
+            command = self.submit(*flags, "python story.py; true")
+            command.stdout.readline()
+            stop()
+            self.end(command, status)
+            self.assertEqual(self.describe()["status"], want, flags)
 
     def test_no_restart(self):
         self.witness.actions["program"] = self.restart

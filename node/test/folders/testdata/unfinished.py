@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sqlite3
+import subprocess
 import threading
 import unittest
 import zipfile
@@ -60,6 +61,72 @@ class Unfinished(Submitting):
         self.assertFalse((self.folder / "logs/train").exists())
         self.assertIn(ASIDE + "model", self.errors)
 
+    def cancel(self, command: "subprocess.Popen[str]", reached: Callable[[], None]) -> str:
+        reached()
+        self.end(self.begin("runs", "cancel", self.name, "--yes"))
+        return self.end(command, 255)
+
+    def test_a_cancel_reaches_each_process(self) -> None:
+        for line, printed in [
+            ("python story.py | tee /dev/null", ""), ("python story.py | tee -i /dev/null", "cleaned up\n"),
+            ("true && python story.py && echo next", "cleaned up\n"), ("bash run.sh; echo next", "cleaned up\n"),
+        ]:
+            with self.subTest(line):
+                self.setUp()
+                self.write({"run.sh": "python story.py\necho next"})
+                reached, _ = self.hold("halfway")
+                self.script(WORK, """
+                    try:
+                        with halfway():
+                            meet("halfway")
+                    finally:
+                        write("final", "new")
+                        print("cleaned up")
+                """)
+                self.assertEqual(self.cancel(self.submit(line), reached), printed)
+                if IS_BLIND:  # the node cannot tell how a child has ended
+                    self.check(["last week"], model="submitted", table="old", final="old", **{ASIDE + "final": "new"})
+                else:
+                    self.check(["last week", "today"], model="submitted", final="new", table="Nld")
+
+    def test_a_parent_that_kills_its_child_after_the_interrupt(self) -> None:
+        reached, _ = self.hold("child")
+        command = self.program("", """
+            ours, theirs = os.pipe()
+            if child := os.fork():
+                try:
+                    time.sleep(100)
+                finally:
+                    os.read(ours, 1)
+                    os.kill(child, signal.SIGKILL)
+                    os.wait()
+            table = open("table", "r+b", 0)
+            table.write(b"N")
+            try:
+                meet("child")
+            finally:
+                model = open("model", "w", 1)
+                model.write("half\\n")
+                os.write(theirs, b".")
+                time.sleep(100)
+        """)
+        self.cancel(command, reached)
+        self.assertEqual(self.texts("table", "model", ASIDE + "model"), ["old", "submitted", "half\n"])
+
+    def test_two_processes_that_update_one_file(self) -> None:
+        reached, _ = self.hold("second")
+        self.script("", """
+            with open("table", "r+b", 0) as table:
+                if sys.argv[1] == "first":
+                    table.write(b"N")
+                    signal.signal(signal.SIGINT, lambda *_: os.kill(os.getpid(), signal.SIGKILL))
+                    print(flush=True)
+                    time.sleep(100)
+                meet("second")
+        """)
+        self.cancel(self.submit("python story.py first | (read; python story.py second)"), reached)
+        self.assertEqual(self.texts("table", ASIDE + "table"), ["old", "Nld"])
+
     def test_a_cancel(self) -> None:
         reached, _ = self.hold("halfway")
         command = self.program(WORK, """
@@ -70,9 +137,7 @@ class Unfinished(Submitting):
                 write("final", "new")
                 print("cleaned up")
         """)
-        reached()
-        self.end(self.begin("runs", "cancel", self.name, "--yes"))
-        self.assertEqual(self.end(command, 255), "cleaned up\n")
+        self.assertEqual(self.cancel(command, reached), "cleaned up\n")
         if IS_BLIND:  # the node cannot tell an update from a rewrite
             self.check(["last week"], model="submitted", final="new", table="old")
         else:
@@ -183,9 +248,7 @@ class Unfinished(Submitting):
                 file.write("half\\n")
                 time.sleep(100)
         """)
-        reached()
-        self.end(self.begin("runs", "cancel", self.name, "--yes"))
-        self.end(command, 255)
+        self.cancel(command, reached)
         self.assertEqual((self.texts(ASIDE + "new"), (self.folder / "new").exists()), (["half\n"], False))
 
     def test_a_command_whose_child_is_killed(self) -> None:
