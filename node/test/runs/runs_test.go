@@ -73,7 +73,13 @@ func TestRunsWithLibraries(t *testing.T) {
 
 func TestEachWayGoesOnWithoutItsProgram(t *testing.T) {
 	harness.LeaveToTestAll(t)
-	check(t, start(t, 1), nil, "EachWayAhead", "Gone")
+	check(t, start(t, 1), nil, "EachWayAhead")
+}
+
+func TestRunOfKilledProgram(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	check(t, start(t, 1), nil, "Gone")
 }
 
 func TestResumeAcrossKilledLeader(t *testing.T) {

@@ -117,8 +117,8 @@ class Unfinished(Submitting):
         reached, _ = self.hold("second")
         self.script("", """
             with open("table", "r+b", 0) as table:
+                table.write(b"N")
                 if sys.argv[1] == "first":
-                    table.write(b"N")
                     signal.signal(signal.SIGINT, lambda *_: os.kill(os.getpid(), signal.SIGKILL))
                     print(flush=True)
                     time.sleep(100)
