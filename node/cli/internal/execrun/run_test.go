@@ -53,7 +53,7 @@ func TestInputs(t *testing.T) {
 		{"cat /dev/fd/63", "", "pipe of your shell"},
 		{"cat pipe", "", "cannot go along"},
 		{"grep -r x .", "", "add --input ."},
-		{"make", "", "add --folder ."},
+		{"make", "", ""},
 		{"echo $SET $UNSET", "", "add --env SET"},
 	} {
 		var said strings.Builder
