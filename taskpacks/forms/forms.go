@@ -131,6 +131,14 @@ func Size(text string) (int64, error) {
 	return sign * n, nil
 }
 
+// CheckMemory refuses an amount of memory that must lack its unit: even a WASM module needs 64 KiB.
+func CheckMemory(bytes int64) error {
+	if bytes > 0 && bytes < 64<<10 {
+		return fmt.Errorf("means %d bytes; add a unit, as in %[1]dGB or %[1]dMB", bytes)
+	}
+	return nil
+}
+
 // lowerASCII is unicode.ToLower without the Kelvin sign and the dotted I, which become k and i.
 func lowerASCII(r rune) rune {
 	if 'A' <= r && r <= 'Z' {
@@ -157,10 +165,10 @@ func PortableDuration(text string) (string, error) {
 	return FormatDuration(d), nil
 }
 
-// PortableSize rewrites a text for Size.
+// PortableSize rewrites a text for Size. The only such option of a task is memory, so it also calls CheckMemory.
 func PortableSize(text string) (string, error) {
 	n, err := Size(text)
-	if err != nil || portableSize.MatchString(text) {
+	if err = cmp.Or(err, CheckMemory(n)); err != nil || portableSize.MatchString(text) {
 		return text, err
 	}
 	return strconv.FormatInt(n, 10), nil

@@ -290,6 +290,9 @@ func (p *optionParser) resources(r *Request, defaults *taskpacks.Resources) *fsm
 			p.refuse("memory", size, `a size, such as "4GB", "512MiB" or a number of bytes; at most 1 PiB`)
 		}
 	}
+	if err := forms.CheckMemory(memory); err != nil { // also that of the task type
+		p.refuseForm("memory", strconv.AppendInt(nil, memory, 10), "at least 64 KiB", err)
+	}
 	if jsonbuf.IsSet(gpus) {
 		var err error
 		if wantedGPUs, err = strconv.ParseFloat(string(gpus), 64); err != nil {

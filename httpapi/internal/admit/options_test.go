@@ -128,6 +128,31 @@ func TestEndOfSpec(t *testing.T) {
 	}
 }
 
+// TestMemoryWithoutUnit: a call or a task type that asks for 16 means gigabytes or megabytes.
+func TestMemoryWithoutUnit(t *testing.T) {
+	for _, tt := range []struct {
+		ofType  taskpacks.Size
+		options string
+		status  int
+	}{
+		{0, `,"memory":16`, 422},
+		{0, `,"memory":"16"`, 422},
+		{16, ``, 422},
+		{16, `,"memory":"16GB"`, 200},
+		{0, `,"memory":"16MB"`, 200},
+		{0, `,"memory":17179869184`, 200},
+		{65536, ``, 200}, // enough for a WASM module
+	} {
+		s := apitest.New(func(o *httpapi.Options) {
+			o.Catalog.(*apitest.FakeCatalog).ByKey["test.main.none"].Resources.Memory = tt.ofType
+		})
+		w := s.Do("POST", "/task", `{"type":"test.main.none","args":{}`+tt.options+`}`)
+		if w.Code != tt.status || w.Code == 422 && !strings.Contains(w.Body.String(), "16GB or 16MB") {
+			t.Errorf("%+v: got %d: %s", tt, w.Code, w.Body)
+		}
+	}
+}
+
 // TestResourcesOfSpec: a call can override the resources and node labels of its task type one at a
 // time.
 func TestResourcesOfSpec(t *testing.T) {

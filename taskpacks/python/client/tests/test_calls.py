@@ -190,6 +190,11 @@ class Options(TestWithNode):
             with self.subTest(options), self.assertRaisesRegex(ValueError, message):
                 add.options(**options)
 
+    def test_memory_of_a_pool_needs_its_unit(self):
+        for memory in 16, "16":
+            with self.subTest(memory), self.assertRaisesRegex(ValueError, "option memory: .* 16GB or 16MB"):
+                pytasks.Executor(memory=memory)
+
     def test_chain_equals_one_call(self):
         values = {
             "priority": 1, "delay": 2, "timeout": 3, "expires": 4, "deadline": 5, "cache": True, "max_attempts": 6,

@@ -91,6 +91,9 @@ def check_ranges(options: dict[str, Any]) -> dict[str, Any]:
         number = as_number(options.get(name))
         if number is not None and not least <= number <= most:
             raise InvalidOption("the option %s: use %s to %s, not %g" % (name, least, most, number), "invalid_task")
+    if 0 < options.get("memory", 0) < 64 << 10:  # as forms.CheckMemory
+        message = "the option memory: {0} means {0} bytes; add a unit, as in {0}GB or {0}MB"
+        raise InvalidOption(message.format(options["memory"]), "invalid_task")
     if not isinstance(options.get("where", {}), Mapping):
         raise InvalidOption('the option where: use a dict of labels, such as {"zone": "eu"}', "invalid_task")
     return options
