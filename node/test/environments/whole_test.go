@@ -39,6 +39,19 @@ func testExcluded(t *testing.T, l *laptop, nodes harness.Cluster) {
 	l.write(l.home, files{"pyproject.toml": "[tool.pytasks]\nexclude-packages = 'big'\n"})
 	l.fails("python call.py", "pyproject.toml: exclude-packages: use a list of names")
 	l.prints("rm pyproject.toml; python call.py", "None")
+	for names, want := range map[string]string{
+		"'big-tol'":          `"big-tol" in exclude-packages matches no package here; did you mean "big-tool"?`,
+		"'bgi-tool*'":        `"bgi-tool*" in exclude-packages matches no package here; did you mean "big-tool"?`,
+		"'BIG.tool', 'var'":  "",
+		"'jupyter*', 'ruff'": "", // another machine may have these
+		"'big-*', 'big-tol'": "", // the similar package stays here anyway
+		"'big/tool'":         "", // a model
+	} {
+		l.write(l.home, files{"pyproject.toml": "[tool.pytasks]\nexclude-packages = [" + names + "]\n"})
+		if got := l.prints(l.call("return 1", local), "1", want); want == "" && strings.Contains(got, "matches no") {
+			t.Errorf("%s: got %q, want no warning", names, got)
+		}
+	}
 }
 
 func testPth(t *testing.T, l *laptop, nodes harness.Cluster) {

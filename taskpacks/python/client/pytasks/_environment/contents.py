@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import fnmatch
 import functools
 import json
@@ -84,6 +85,7 @@ class Environment:
         self.fields: dict[str, Any] = {"only_python": program is None}  # of the list
         self.packages: dict[Distribution, Part] = {}
         self.unclaimed: set[str] = set()  # the files of whole environments that no part has yet
+        self.excludable: set[str] = set()  # the names that is_excluded has seen
         with Progress("reading your packages") as self.progress:
             self.conda = Conda()
             if interpreter.executable():
@@ -96,6 +98,7 @@ class Environment:
             from .fetch.builds import fetch
 
             self.fields["builds"], self.fetched = fetch(self, foreign, os.path.abspath(folder))
+        self.warn_of_typos()
         self.manifest = self.write_list()
 
     def is_outdated(self) -> bool:
@@ -116,8 +119,19 @@ class Environment:
         self.parts.append((part, fields))
 
     def is_excluded(self, *names: str) -> bool:
+        self.excludable.update(names)
         patterns = map(normalize, self.program.excluded)
         return any(fnmatch.fnmatchcase(normalize(name), pattern) for pattern in patterns for name in names if name)
+
+    def warn_of_typos(self) -> None:
+        """A pattern without a match may be for another machine, so only one that resembles a name here is suspect."""
+        names = sorted(set(map(normalize, [*self.excludable, *self.conda.packages])))
+        for pattern in self.program.excluded:
+            if "/" not in pattern and not fnmatch.filter(names, normalize(pattern)):  # a model has a slash
+                end = len(pattern) if pattern.endswith("*") else None
+                others = {name[:end]: name for name in names if not self.is_excluded(name)}
+                for meant in map(others.get, difflib.get_close_matches(normalize(pattern), others, 1, 0.75)):
+                    tell('"%s" in exclude-packages matches no package here; did you mean "%s"?' % (pattern, meant))
 
     def add_packages(self) -> None:
         program, installed = self.program, Installed()
