@@ -13,10 +13,10 @@ func (c *CLI) authorityCommand() *cobra.Command {
 	show := c.ClientFlags(&cobra.Command{Use: "show", Short: "Print its certificate as PEM", Args: console.Exactly()})
 	show.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		text, err := api.AuthorityPEM(ctx)
-		if err == nil {
-			_, err = c.Out.Write(text)
+		if err != nil {
+			return err
 		}
-		return err
+		return c.PrintEither(map[string]string{"certificate": string(text)}, "%s", text)
 	})
 	return Group("authority", "Show the cluster's own authority for TLS", show)
 }

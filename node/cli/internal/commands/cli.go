@@ -208,7 +208,7 @@ func (c *CLI) removeCommand(
 ) *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{Use: "rm " + arg, Short: short, Args: console.Exactly(arg)})
 	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		return remove(api, ctx, args[0])
+		return c.printDone(remove(api, ctx, args[0]), "removed", args[0])
 	})
 	return c.CompleteFirst(cmd, list)
 }

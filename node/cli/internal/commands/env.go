@@ -76,7 +76,7 @@ The next attempt of a task gets the new value. You need not install the pack aga
 			fmt.Fprintf(c.Err, "warning: the value has fewer than %d characters, so the logs of tasks do not hide it\n",
 				taskpacks.MinMaskedSecret)
 		}
-		return nil
+		return c.printDone(nil, "name", args[0])
 	})
 	return cmd
 }
@@ -113,7 +113,7 @@ func (c *CLI) envRemoveCommand() *cobra.Command {
 	})
 	cmd.Flags().StringVar(&pack, "pack", "", "remove it only for this pack (default: for all packs)")
 	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		return api.RemoveEnv(ctx, args[0], pack)
+		return c.printDone(api.RemoveEnv(ctx, args[0], pack), "removed", args[0])
 	})
 	return c.CompleteFirst(cmd, completeEnv)
 }

@@ -96,7 +96,7 @@ func (c *CLI) changeLimit(ctx context.Context, api *client.Client, taskType stri
 	if err == nil && !slices.ContainsFunc(slices.Collect(maps.Keys(types)), isCovered) {
 		fmt.Fprintf(c.Err, "warning: there is no task type %s; if this is a typo, run `pytasks limit rm %[1]s`\n", taskType)
 	}
-	return nil
+	return c.printDone(nil, "type", taskType)
 }
 
 func (c *CLI) limitListCommand() *cobra.Command {

@@ -128,3 +128,11 @@ func (c *CLI) printPlain(t *client.Task) error {
 	}
 	return c.PrintJSON(json.RawMessage(rawjson.Plain(t.Result)))
 }
+
+// printDone ends a command that has no text to print. It returns err, or else prints one field with --json.
+func (c *CLI) printDone(err error, field string, value any) error {
+	if err != nil {
+		return err
+	}
+	return c.PrintEither(map[string]any{field: value}, "")
+}

@@ -95,9 +95,10 @@ leaked, this is not enough: see docs/operate/access.md.`,
 		// Print the secret unless the cluster refused it. If only the answer was lost, the cluster
 		// may already be using it.
 		if file == "" && !refused {
-			if _, err := fmt.Fprintln(c.Out, next.Text()); err != nil {
-				return err
-			}
+			both := map[string]string{"id": next.ID(), "secret": next.Text()}
+			err = errors.Join(err, c.PrintEither(both, "%s\n", next.Text()))
+		} else {
+			err = c.printDone(err, "id", next.ID())
 		}
 		if err != nil || noWait {
 			return err

@@ -433,6 +433,7 @@ func (c *CLI) taskLogsCommand() *cobra.Command {
 		Example: `  pytasks task logs -f 01a282cb`,
 	})
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue until the task is finished")
+	_ = cmd.Flags().MarkHidden("json") // the output is that of the task
 	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		log := &byteCounter{w: c.Out}
 		defer c.ResetColours()
@@ -475,8 +476,10 @@ keeps running. This works for Python tasks.`,
 	})
 	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		stack, err := api.Stack(ctx, id)
-		fmt.Fprint(c.Out, term.PrintableLines(stack))
-		return err
+		if err != nil {
+			return err
+		}
+		return c.PrintEither(map[string]string{"stack": stack}, "%s", term.PrintableLines(stack))
 	})
 }
 
@@ -502,8 +505,8 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 				return err
 			}
 		}
-		saved, names := map[string]bool{}, localfile.Names{Dir: dir, Changed: func(remote, local string) {
-			c.Warn(fmt.Sprintf("saving %s as %s, because this system cannot store that name here", remote, local))
+		paths, saved, names := []string{}, map[string]bool{}, localfile.Names{Dir: dir, Changed: func(from, to string) {
+			c.Warn(fmt.Sprintf("saving %s as %s, because this system cannot store that name here", from, to))
 		}}
 		for _, f := range files {
 			switch {
@@ -520,9 +523,11 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				fmt.Fprintln(c.Out, term.Printable(path))
+				if paths = append(paths, path); !c.JSON {
+					fmt.Fprintln(c.Out, term.Printable(path))
+				}
 			}
 		}
-		return nil
+		return c.printDone(nil, "saved", paths)
 	})
 }

@@ -90,7 +90,7 @@ func (c *CLI) taskChangeCommand(change *taskChange) *cobra.Command {
 		}
 		n, ok, err := c.confirm(ctx, api, &filter, change.statuses, 0, change.question, yes)
 		if !ok {
-			return err
+			return c.printDone(err, change.done, 0)
 		}
 		return c.changeAll(ctx, api, change, &filter, n)
 	})
@@ -135,7 +135,7 @@ func (c *CLI) changeAll(ctx context.Context, api *client.Client, change *taskCha
 	})
 	bar.Close()
 	fmt.Fprintln(c.Err, change.done+" "+console.Plural(changed, "task"))
-	return err
+	return c.printDone(err, change.done, changed)
 }
 
 // retryOptions are the flags of `task retry`.
@@ -237,7 +237,7 @@ func (c *CLI) retryAll(ctx context.Context, api *client.Client, o *retryOptions)
 			return nil
 		}
 		for _, id := range page.IDs {
-			if err := c.PrintEither(fmt.Appendf(nil, `{"id":%q}`, id), "%s\n", id); err != nil {
+			if err := c.PrintEither(map[string]string{"id": id}, "%s\n", id); err != nil {
 				return err
 			}
 		}

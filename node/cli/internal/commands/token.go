@@ -53,8 +53,7 @@ in the data directory of the first leader.`,
 				token = api.FindToken(ctx, api.Addrs[0])
 			}
 			if token != "" {
-				_, err := fmt.Fprintln(c.Out, token)
-				return err
+				return c.PrintEither(map[string]string{"token": token}, "%s\n", token)
 			}
 		}
 		passwords, err := c.passwords(file)
@@ -69,8 +68,7 @@ in the data directory of the first leader.`,
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintln(c.Out, token)
-		return err
+		return c.PrintEither(map[string]string{"token": token}, "%s\n", token)
 	})
 	return cmd
 }
@@ -105,7 +103,7 @@ expire.`,
 		Args: console.Exactly(),
 	})
 	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		return api.RotateKeys(ctx)
+		return c.printDone(api.RotateKeys(ctx), "rotated", true)
 	})
 	return cmd
 }

@@ -3,7 +3,6 @@ package commands
 import (
 	"context"
 	"crypto/rand"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -60,10 +59,9 @@ adds them again, with their old tasks. They get a new password, and only the per
 			Restore: restore,
 		})
 		if err != nil || file != "" {
-			return err
+			return c.printDone(err, "name", args[0])
 		}
-		_, err = fmt.Fprintln(c.Out, password)
-		return err
+		return c.PrintEither(map[string]string{"name": args[0], "password": password}, "%s\n", password)
 	})
 	return cmd
 }
@@ -98,7 +96,7 @@ func (c *CLI) userPasswdCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return api.PutUser(ctx, client.UserChange{Name: args[0], Password: password})
+		return c.printDone(api.PutUser(ctx, client.UserChange{Name: args[0], Password: password}), "name", args[0])
 	})
 	return c.CompleteFirst(cmd, completeUsers)
 }
@@ -129,7 +127,7 @@ func (c *CLI) userAllowCommand() *cobra.Command {
 				*change.AllowedTasks = append(*change.AllowedTasks, task)
 			}
 		}
-		return api.PutUser(ctx, change)
+		return c.printDone(api.PutUser(ctx, change), "name", u.Name)
 	})
 	return c.CompleteFirst(cmd, completeUsers)
 }
