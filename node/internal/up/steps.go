@@ -3,7 +3,10 @@ package up
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"time"
 
 	"pytasks/cluster/secret"
 	"pytasks/node/internal/up/plan"
@@ -96,16 +99,31 @@ func (r *run) found(ctx context.Context, hosts []*host, specs map[*host]protocol
 	r.state.Cluster = ""
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	limited, stop := context.WithTimeoutCause(ctx, protocol.CatchUpTime, errors.New("the node takes too long to start"))
+	defer stop()
 	text := secret.New().Text()
 	_ = each(hosts, func(h *host) error {
 		spec := specs[h]
-		spec.Secret, spec.Founders = text, len(hosts)
-		if err := r.install(ctx, h, spec); err != nil {
-			cancel(fmt.Errorf("%s: %w\nThe nodes are removed again", h.SSH, err))
+		// No node is ready before all have started, so a host that waited for that would fail for a slower one.
+		spec.Secret, spec.Founders, spec.NoWait = text, len(hosts), true
+		if err := r.install(limited, h, spec); err != nil {
+			cancel(fmt.Errorf("%s: %w", h.SSH, err))
 		}
 		return nil
 	})
-	return context.Cause(ctx)
+	for began := time.Now(); ctx.Err() == nil; time.Sleep(poll) {
+		r.look(ctx)
+		waiting := slices.DeleteFunc(slices.Clone(hosts), func(h *host) bool { return h.Trouble+h.Problem == "" })
+		if len(waiting) == 0 {
+			return each(hosts, func(h *host) error { r.note(h, "ready"); return nil })
+		}
+		h := plan.Straggler(waiting)
+		if h.Trouble != "" || limited.Err() != nil || time.Since(began) > protocol.Patience && !h.CatchesUp {
+			cancel(fmt.Errorf("%s: the node is not ready: %s", h.SSH, cmp.Or(h.Trouble, h.Problem)))
+		}
+	}
+	r.state.Hosts = nil // otherwise, Up would keep the cluster for the nodes that work
+	return fmt.Errorf("%w\nThe nodes are removed again", context.Cause(ctx))
 }
 
 // start starts nodes of a cluster that exists. A new one that fails stays out of it.

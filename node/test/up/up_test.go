@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/node/internal/up/protocol"
 	"pytasks/node/test/harness"
 )
 
@@ -366,6 +367,39 @@ func TestRepairs(t *testing.T) {
 	s.wantNodes("a b c")
 	s.lacks(s.laptop.Run("pytasks", "node", "ls", "--json"), version)
 	s.compute()
+}
+
+// The nodes of a new cluster wait for each other, so all of them have a problem if one host has.
+func TestOneHostHoldsUpANewCluster(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	// The agent calls crontab just before it starts the node.
+	t.Run("slow", func(t *testing.T) {
+		s := newSite(t, "a", "b", "c")
+		delay := protocol.Patience + 5*time.Second
+		s.hosts["c"].Write("bin/crontab", fmt.Sprintf("#!/bin/sh\n[ -e late ] || sleep %.0f; touch late; exit 1", delay.Seconds()), 0o700)
+		s.has(s.pytasks("up", "ann@a", "ann@b", "ann@c"), "Any one node can fail.")
+	})
+	t.Run("cut off", func(t *testing.T) {
+		s := newSite(t, "a", "b", "c")
+		c := s.hosts["c"]
+		c.Write("bin/crontab", "#!/bin/sh\ntouch starting; while [ ! -e go-on ]; do sleep 0.1; done; exit 1", 0o700)
+		var out strings.Builder
+		up := s.laptop.Command("pytasks", "up", "ann@a", "ann@b", "ann@c")
+		up.Stdout, up.Stderr = &out, &out
+		if err := up.Start(); err != nil {
+			t.Fatal(err)
+		}
+		harness.Eventually(t, patience, "host c", func() error { return contains(c.Run("ls"), "starting") })
+		c.Host.Run("nft", `add table inet f; add chain inet f in { type filter hook input priority filter; }
+			add rule inet f in ip saddr { `+s.hosts["a"].Host.IP+`, `+s.hosts["b"].Host.IP+` } drop`)
+		c.Write("go-on", "", 0o600)
+		if up.Wait() == nil {
+			t.Error("the command has succeeded, want an error")
+		}
+		t.Log(&out)
+		s.has(out.String(), "pytasks: ann@c: the node is not ready", "The nodes are removed again")
+		s.wantUntouched("a", "b", "c")
+	})
 }
 
 // The hosts clean up by themselves when the laptop is gone.

@@ -69,6 +69,15 @@ func (r round) wait(h *Host, problem string) *Step {
 	return &Step{Action: Wait, Text: h.SSH + ": " + problem}
 }
 
+// Straggler returns the host that the others probably wait for: the one whose node sees the fewest nodes.
+func Straggler(hosts []*Host) *Host {
+	seen := func(h *Host) int {
+		all := slices.Clone(cmp.Or(h.View, &client.Cluster{}).Nodes)
+		return len(slices.DeleteFunc(all, func(m client.Member) bool { return m.Status != "alive" || h.Trouble != "" }))
+	}
+	return slices.MinFunc(hosts, func(a, b *Host) int { return seen(a) - seen(b) })
+}
+
 // problemOf returns why a host's node does not work, or "".
 func (r round) problemOf(h *Host) string {
 	if problem := cmp.Or(h.Exit, h.Problem); problem != "" || r.lead == nil {
@@ -172,7 +181,7 @@ func (r round) needLeader() (*Step, error) {
 	if ended := filter(r.members, (*Host).IsStopped); len(ended) > 0 {
 		return skip(ended[0], r.problemOf(ended[0])), nil
 	}
-	h, lost := r.holders()[0], r.lostVoters()
+	h, lost := Straggler(r.holders()), r.lostVoters()
 	if lost == nil || r.Waited < settleTime {
 		if step := r.wait(h, "the nodes have no leader yet"); step != nil {
 			return step, nil

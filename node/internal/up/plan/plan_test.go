@@ -143,3 +143,25 @@ func TestVersionOrder(t *testing.T) {
 		}
 	}
 }
+
+// Without a leader, the message names the host whose node is silent, wherever that is in the list.
+func TestSlowHostIsNamed(t *testing.T) {
+	for _, slow := range []string{"a", "b", "c"} {
+		w := &world{t: t, voters: map[string]map[string]string{}, seen: map[Action]int{}}
+		w.laptop = State{LeftOut: map[string]string{}, Settings: protocol.Settings{Hosts: map[string]protocol.Entry{}}}
+		for _, name := range []string{"a", "b", "c"} {
+			w.machines = append(w.machines, &machine{name: name, address: w.newID()})
+		}
+		w.followAdvice([]string{"a", "b", "c"}, Wishes{})
+		s, _ := w.gather(nil, Wishes{})
+		for _, h := range s.Hosts {
+			if h.Started, h.View.Leader, h.Problem = true, "", "There is no leader."; h.SSH == slow {
+				h.View, h.Problem = nil, "the node does not answer"
+			}
+		}
+		s.Waited = 2 * protocol.Patience
+		if _, err := Next(s); err == nil || !strings.HasPrefix(err.Error(), slow+": the node does not answer") {
+			t.Errorf("got %v, want an error about %s", err, slow)
+		}
+	}
+}
