@@ -13,6 +13,7 @@ import sys
 import types
 from typing import Any, Iterable, Iterator, Mapping
 
+from .._base import submitted
 from .._engine.calls import MAX_MARK_KEYS, key_of
 from .._environment.contents import FILE
 from .._environment.installed import Distribution, Installed, normalize, state_of_path
@@ -86,6 +87,9 @@ class Basis:
             more = [name for name in sorted(left) if reached.is_dynamic or is_read(*name, read)]
             used.take(*map(left.pop, more))
         yield from reached.code
+        if submitted.RUN and uses_stored_study(script, reached.names, objects):
+            # Such a call matters for the trials that it adds. Only a restart, which keeps the id, must not repeat it.
+            yield "the Optuna study", os.environ.get("PYTASKS_TASK_ID")
         yield from (("the function " + code.co_name, without_lines(code)) for code in used.compiled)
         for module, name in sorted(variables.keys() - left.keys()):
             yield "the global " + name.replace(" ", ".") if module else name, (module, variables[module, name].digest)
@@ -114,6 +118,13 @@ class Basis:
 @functools.lru_cache(maxsize=16)
 def source_of(script: Any) -> Reachable:
     return Reachable(script.files, script.path)
+
+
+def uses_stored_study(script: Any, names: set[str], objects: Iterable[Any]) -> bool:
+    """Reports whether a call gets a study of Optuna, or opens one. names and objects are those that it uses."""
+    opens = "load_study" in names or "create_study" in names and any(
+        b"storage" in script.files[path].lower() for path in source_of(script).files.paths)
+    return opens or any(reference_to(obj) == ("optuna.study.study", "Study") for obj in objects)
 
 
 def outline(code: types.CodeType) -> list[str]:

@@ -71,6 +71,7 @@ class Reached(NamedTuple):
     modules: set[str]  # that it may import
     texts: set[str]  # the strings in the definitions that it names
     is_dynamic: bool  # it may use any definition or variable
+    names: set[str]  # in the definitions that it leads to, without the code that always counts
 
 
 class Reachable(Pack):
@@ -118,13 +119,15 @@ class Reachable(Pack):
         used = [start, *(part for part in parts if names & bound_by(part.node))]
         nodes = (node for part in used for node in ast.walk(part.node))
         texts = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+        called = self.reach(names | start.uses.names, set())
+        named = {name for part in (*used, *(one for one in parts if one.name in called)) for name in part.uses.names}
         dynamic = [part for part in (start, *parts) if part.sight > Sight.NAMES]
         parts = self.parts if dynamic else parts
         code = list(self.describe(parts, with_docs=bool(dynamic)))
         if any(map(self.sees_text, (start, *parts))) or self.unread or not texts.isdisjoint(self.files.paths):
             code += [("the text of " + path, self.files.read(path)) for path in self.files.paths]
         modules = {source for part in (start, *parts) for _, source in part.uses.imports}
-        return Reached(code, modules.union(*(part.uses.words for part in dynamic)), texts, bool(dynamic))
+        return Reached(code, modules.union(*(part.uses.words for part in dynamic)), texts, bool(dynamic), named)
 
     def sees_text(self, part: Part) -> bool:
         if part.sight < Sight.SOURCE:

@@ -78,6 +78,10 @@ def obstacle_to(session: Session, values: Sequence[Any]) -> str:
     used = {name for fn in program.reach.functions for name in read_code(fn.__code__)[2]}
     if not used.isdisjoint(["atexit", "Finalize"]):
         return "its workers do something at their exit, and those on the cluster end after the pool"
+    if "optuna" in sys.modules and "pytasks.optuna" not in sys.modules and program.script and not chosen.shared:
+        runs_trials = not {"optimize", "tell"}.isdisjoint([*used, getattr(values[0], "__name__", "")])
+        if runs_trials and re.search(rb"JournalFile|sqlite:", b" ".join(program.script.files.values())):
+            return "its calls share an Optuna study in a file, but would get copies: use pytasks.optuna.Storage"
     if instances_of("SharedMemory", *(library + ".shared_memory" for library in LIBRARIES)):
         return "the program has a SharedMemory, which its calls could open by name"
     if any(hasattr(patch, "temp_original") for patch in instances_of("_patch", "unittest.mock")):
