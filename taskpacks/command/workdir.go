@@ -9,12 +9,10 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -72,34 +70,12 @@ func (w *workdir) fill(ctx context.Context, t *Tree) error {
 }
 
 func (w *workdir) create(e Entry, content io.Reader) error {
-	name := w.name(e)
-	if err := w.Root.MkdirAll(path.Dir(name), 0o755); err != nil {
-		return err
-	}
-	switch e.Kind {
-	case KindFolder:
-		if err := w.Root.MkdirAll(name, 0o755); err != nil {
-			return err
-		}
-		return w.Root.Chmod(name, e.Mode.Perm()|0o700)
-	case KindLink:
-		return w.Root.Symlink(string(e.Target), name)
-	}
 	// A process that the node starts now would inherit the descriptor for a moment. If that lasts until the
 	// command runs this file, it fails with "text file busy".
-	if e.Mode&0o111 != 0 {
+	if e.Kind != KindFolder && e.Mode&0o111 != 0 {
 		defer waitForForks()
 	}
-	file, err := w.Root.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(file, content)
-	err = errors.Join(err, file.Chmod(e.Mode.Perm()), file.Close())
-	if err != nil || e.Time == 0 {
-		return err
-	}
-	return w.Root.Chtimes(name, time.Time{}, time.Unix(0, e.Time))
+	return e.Create(w.Root, w.name(e), content)
 }
 
 // waitForForks waits until the processes that the node is starting have closed the descriptors that they inherit.

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
+	"path"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -121,6 +123,32 @@ func NewEntry(path string, info fs.FileInfo) Entry {
 	return Entry{Path: Text(path), Mode: info.Mode().Perm(), Time: info.ModTime().UnixNano(), Size: info.Size()}
 }
 
+// Create makes the entry as name in root, with the folders above it. It replaces no file, and follows no link out of root.
+func (e Entry) Create(root *os.Root, name string, content io.Reader) error {
+	if err := root.MkdirAll(path.Dir(name), 0o755); err != nil {
+		return err
+	}
+	switch e.Kind {
+	case KindFolder:
+		if err := root.MkdirAll(name, 0o755); err != nil {
+			return err
+		}
+		return root.Chmod(name, e.Mode.Perm()|0o700)
+	case KindLink:
+		return root.Symlink(string(e.Target), name)
+	}
+	file, err := root.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, content)
+	err = errors.Join(err, file.Chmod(e.Mode.Perm()), file.Close())
+	if err != nil || e.Time == 0 {
+		return err
+	}
+	return root.Chtimes(name, time.Time{}, time.Unix(0, e.Time))
+}
+
 // Tree is a set of entries. A task can refer to only so many files, so many small ones are in archives.
 type Tree struct {
 	Entries  []Entry          `json:"entries,omitempty"`
@@ -198,7 +226,7 @@ func (t *Tree) Each(open func(taskpacks.File) (io.ReadCloser, error), visit func
 		return read(content)
 	}
 	for _, f := range t.Archives {
-		if err := with(f, func(r io.Reader) error { return eachInArchive(r, visit) }); err != nil {
+		if err := with(f, func(r io.Reader) error { return EachInArchive(r, visit) }); err != nil {
 			return err
 		}
 	}
@@ -216,7 +244,8 @@ func (t *Tree) Each(open func(taskpacks.File) (io.ReadCloser, error), visit func
 	return nil
 }
 
-func eachInArchive(r io.Reader, visit func(Entry, io.Reader) error) error {
+// EachInArchive is Tree.Each for one result of WriteArchive.
+func EachInArchive(r io.Reader, visit func(Entry, io.Reader) error) error {
 	archive := tar.NewReader(r)
 	for {
 		h, err := archive.Next()
