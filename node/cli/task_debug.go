@@ -29,6 +29,7 @@ func (c *cli) taskDebugCommand() *cobra.Command {
 		Use: "debug ID",
 		Long: `Download the code, the arguments and the files of a Python task, and run it on this
 machine. pdb opens at its exception, at a breakpoint(), or when you press Ctrl-C. The record of the task does not change.
+A task that has a folder runs in a temporary copy of that folder and its data, as the cluster had them.
 
 The task gets the packages of your Python, and your environment variables, which must include its secrets. It runs
 with your rights and without a sandbox, so the command asks first if the code or the arguments come from another user.`,
@@ -87,6 +88,10 @@ func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Ta
 	cfg := config.Config{Python: interpreter, Isolation: config.IsolationOff}
 	if interpreter, _, err = preparePython(ctx, &cfg, dir); err != nil {
 		return err
+	}
+	if t.Folder != "" {
+		fmt.Fprintln(c.Err, "Downloading a temporary copy of the task's folder. Paths that pytasks cannot translate, "+
+			"such as those in files, still lead to your own folder.")
 	}
 	cmd, version, err := t.Command(ctx, dir, python.DebugOptions{
 		Python: interpreter, Cache: filepath.Join(cacheDir(dir), "pytasks", "envs"),

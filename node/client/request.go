@@ -522,29 +522,35 @@ func (c *Client) whyCutOff(ctx context.Context, base string, r request, broken e
 	return fmt.Errorf("lost the connection: %w", sendError(ctx, broken))
 }
 
-// snapshotStall is how long a snapshot stream may pause before the client gives up.
-const snapshotStall = 2 * time.Minute
-
 // Snapshot opens a stream with a snapshot of the cluster and passes it to read. If the stream
 // breaks, the reader returns an error; the snapshot must then start over.
 func (c *Client) Snapshot(ctx context.Context, read func(io.Reader) error) error {
+	return c.readOnce(ctx, "/snapshot", "snapshot", read)
+}
+
+// TaskFolder is Snapshot for the tar file with the folder and the data of a task.
+func (c *Client) TaskFolder(ctx context.Context, id string, read func(io.Reader) error) error {
+	return c.readOnce(ctx, taskPath(id)+"/folder", "folder", read)
+}
+
+// readOnce passes a download that cannot be continued to read. what names it in errors.
+func (c *Client) readOnce(ctx context.Context, path, what string, read func(io.Reader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	r := request{method: http.MethodGet, path: "/snapshot"}
-	resp, err := c.openStream(ctx, r)
+	resp, err := c.openStream(ctx, request{method: http.MethodGet, path: path})
 	if err != nil {
 		return err
 	}
 	defer resp.close()
-	stalled := time.AfterFunc(snapshotStall, func() {
-		cancel(fmt.Errorf("received nothing for %s", forms.FormatDuration(snapshotStall)))
+	stalled := time.AfterFunc(fileStall, func() {
+		cancel(fmt.Errorf("received nothing for %s", forms.FormatDuration(fileStall)))
 	})
 	defer stalled.Stop()
 	body := readerFunc(func(p []byte) (int, error) {
 		n, err := resp.Body.Read(p)
-		stalled.Reset(snapshotStall)
+		stalled.Reset(fileStall)
 		if err != nil && !errors.Is(err, io.EOF) {
-			err = fmt.Errorf("lost the connection while receiving the snapshot: %w", sendError(ctx, err))
+			err = fmt.Errorf("lost the connection while receiving the %s: %w", what, sendError(ctx, err))
 			if c.hasNewerToken(ctx, resp.base, resp.Request) {
 				err = fmt.Errorf("%w; if its token has expired, raise --token-ttl", err)
 			}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/openapi"
@@ -31,9 +32,11 @@ type Folders interface {
 	Commit(ctx context.Context, owner string, id [32]byte, head []byte, durable bool) (wire.FolderCommitted, error)
 	// ReadBlock returns a block of a user. The error may be fsm.ErrValueLost.
 	ReadBlock(ctx context.Context, owner string, version, hash [32]byte) ([]byte, error)
+	// Export writes a version of a user as a tar file. The error may be fsm.ErrValueLost or fsm.ErrInvalid.
+	Export(ctx context.Context, owner string, version [32]byte, w io.Writer) error
 }
 
-// folderRoutes are for the Python client, which also serves `pytasks exec --folder`.
+// folderRoutes are for the Python client, which also serves `pytasks exec --folder`, and for `pytasks task debug`.
 func (a *API) folderRoutes() []rest.Route {
 	writeErrors := rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed")
 	return []rest.Route{
@@ -60,6 +63,13 @@ func (a *API) folderRoutes() []rest.Route {
 			Method: "GET", Pattern: "/folders/:version/:sha256", Needs: rest.TokenOrSubmit, Handle: a.readBlock,
 			ID: "getBlock", Summary: "Download a part of a file in one of your folders",
 			Answer: rest.AnyFile, Errors: rest.Codes(rest.ReadErrors, wire.CodeValueLost, "upgrade_needed"),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/folder", Needs: auth.PacksWrite, Handle: a.taskFolder,
+			ID: "getTaskFolder", Summary: "Download the folder and the data of a task of yours, as a tar file",
+			Doc:    "Paths start at `/` of the sender. The first two entries are the folder and the working directory.",
+			Answer: rest.AnyFile,
+			Errors: rest.Codes(wire.CodeNotFound, wire.CodeInvalid, wire.CodeValueLost, wire.CodeUploadQuota, wire.CodeDiskFull),
 		},
 	}
 }
@@ -145,6 +155,24 @@ func (a *API) readBlock(c *rest.Call) (any, error) {
 	c.BeginAnswer(http.StatusOK, rest.TypeBinary)
 	_, _ = c.Write(content) // the client checks the hash
 	return nil, nil
+}
+
+// taskFolder is GET /task/:id/folder. Its callers could read the same files with a task of their own.
+// The right to read a task is not enough, because a folder has much more than the call's arguments.
+func (a *API) taskFolder(c *rest.Call) (any, error) {
+	t, err := Visible(c, a.Tasks, c.Param("id"))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(t.Folder) == 0 || a.Folders == nil:
+		return nil, problem.New(wire.CodeNotFound, "This task has no folder.")
+	case t.Owner != c.Caller.Sub:
+		return nil, problem.Forbidden("This task has a folder of another user, and only that user can download it.")
+	}
+	c.ExtendDeadline(maxCommitTime) // this node may first have to fetch the version
+	out := c.Stream(rest.TypeBinary)
+	out.Buffered = true
+	return nil, a.Folders.Export(c.Request.Context(), t.Owner, [32]byte(t.Folder), out)
 }
 
 func parseHash(text string) ([32]byte, error) {

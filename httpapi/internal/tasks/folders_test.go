@@ -40,6 +40,8 @@ func (f *fakeFolders) ReadBlock(_ context.Context, owner string, version, hash [
 	return []byte("block"), nil
 }
 
+func (f *fakeFolders) Export(context.Context, string, [32]byte, io.Writer) error { return nil }
+
 // TestFolderRoutes checks that callers reach only their own folders, and that a bad request reaches none.
 func TestFolderRoutes(t *testing.T) {
 	folders := new(fakeFolders)

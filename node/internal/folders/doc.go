@@ -15,6 +15,7 @@
 //	build.go, peers.go   completes a version, with blocks from this node and from others
 //	space.go             quotas, and what goes first
 //	durable.go           what new voters, repairs and backups call
+//	export.go            a version as a tar file, for `pytasks task debug`
 //	use.go               a version in the hands of a task
 //	data.go, layout.go   the folders that calls only read: their places in a tree, and their one copy on a node
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it

@@ -57,6 +57,9 @@ func TestFolderInPlace(t *testing.T) {
 		if got := strings.TrimSpace(string(out)); err != nil || got != want+" x ['job.py', 'log']" {
 			t.Errorf("as %v, the program has printed %q and ended with %v, want %s", user, got, err, want)
 		}
+		if want == "True" {
+			refusesToDebug(t, cmd.Env, project)
+		}
 	}
 	if os.Geteuid() != 0 {
 		run(nil, "True")
@@ -64,4 +67,17 @@ func TestFolderInPlace(t *testing.T) {
 	}
 	run(&syscall.Credential{Uid: ordinaryUser, Gid: ordinaryUser}, "True")
 	run(nil, "False")
+}
+
+// refusesToDebug checks that `pytasks task debug` does not run the last call of look in its real folder.
+func refusesToDebug(t *testing.T, env []string, project string) {
+	t.Helper()
+	script := `"$0" task debug --python /usr/bin/python3 $("$0" task ls --type job.call.look | awk 'NR == 2 {print $1}')`
+	cmd := exec.Command("sh", "-c", script, harness.Program(t))
+	cmd.Env = append(env, "PYTASKS_CONTEXT=none", "PATH=/usr/bin:/bin", "XDG_CACHE_HOME="+t.TempDir())
+	out, err := cmd.CombinedOutput()
+	log, _ := os.ReadFile(project + "/log")
+	if want := project + " in place"; err == nil || !strings.Contains(string(out), want) || string(log) != "x" {
+		t.Errorf("task debug has printed %q, ended with %v and left the log %q; want an error with %q", out, err, log, want)
+	}
 }

@@ -5,6 +5,7 @@ It is an ordinary worker whose descriptor 3 is a file with one request. Nobody r
 from __future__ import annotations
 
 import bdb
+import errno
 import importlib
 import json
 import linecache
@@ -13,13 +14,15 @@ import pdb
 import re
 import sys
 import traceback
+from pathlib import PurePath
 from types import FrameType, TracebackType
 from typing import Any, Dict, List, Optional
 
-from pytasks._base import runtime
+from pytasks._base import patches, runtime
 from pytasks._environment.versions import SEND_YOURS
 
 from .base import errors
+from .base.folder_copy import FolderCopy, around
 from .base.streams import Output
 from .calls.process import exit_process
 from .worker import Worker
@@ -28,6 +31,10 @@ from .worker import Worker
 # if it gets the terminal itself.
 CONTROLS = re.compile(rb"\x1b(?!\[[0-9;]*m)|[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f]|\xc2[\x80-\x9f]")
 ASYNCIO = os.path.join(os.path.dirname(os.__file__), "asyncio", "")
+# The audit events that change files. Their paths are among the first two arguments.
+CHANGES = {"open", "os.mkdir", "os.remove", "os.rmdir", "os.rename", "os.link", "os.symlink", "os.truncate", "os.chmod",
+           "os.utime", "shutil.rmtree", "sqlite3.connect"}
+NOT_IN_COPY = "task debug has a copy of your folder, but this path leads to the original. Use a relative path"
 
 
 class DebugWorker(Worker):
@@ -38,6 +45,9 @@ class DebugWorker(Worker):
         super().__init__(pack)
         self.advice = advice
         self.values: List[Any] = []  # what the call has returned or yielded
+        if pack.folder_copy:
+            link_settings()
+            protect_originals(pack.folder_copy)
 
     def serve(self) -> Any:
         errors.observers.append(self.post_mortem)
@@ -84,7 +94,19 @@ class DebugWorker(Worker):
         worker.is_ready = True  # receivers of worker_ready often send tasks
         setattr(importlib.import_module("pytasks.celery._worker").Delivery, "run", run)
 
+    def move_globals(self) -> None:
+        """Translates the paths that the import has set, as in OUT = "/home/ann/project/out". They do not come with the
+        request, and on most nodes a mount makes them work."""
+        inward = self.pack.folder_copy.inward
+        names = {name for some in self.pack.modules.names.values() for name in some} & sys.modules.keys()
+        for variables in (vars(sys.modules[name]) for name in names):
+            for name, value in list(variables.items()):
+                if (type(value) is str or issubclass(type(value), PurePath)) and inward.search(str(value)):
+                    variables[name] = type(value)(inward.of_value(str(value)))
+
     def run_request(self, request: Dict[str, Any], *args: Any) -> Any:
+        if self.pack.folder_copy:
+            self.move_globals()
         frame = super().run_request(request, *args)
         if self.forked:
             return frame
@@ -126,6 +148,30 @@ class DebugWorker(Worker):
             debugger.reset()
             debugger.interaction(None, frames)
         exit_process(1, False)
+
+
+def link_settings() -> None:
+    """Gives the temporary HOME the user's hidden files, which have settings, logins and caches. It must follow
+    FolderCopy.link_from_home, which would otherwise write through these links."""
+    own = os.environ["_PYTASKS_USER_HOME"]
+    for name in os.listdir(own) if os.path.isdir(own) else ():
+        link = os.path.join(os.environ["HOME"], name)
+        if name.startswith(".") and not os.path.lexists(link):
+            os.symlink(os.path.join(own, name), link)
+
+
+def protect_originals(copy: FolderCopy) -> None:
+    """Keeps Python code from changing the user's own folder and data through a path that was not translated."""
+    originals, scratch = [os.path.realpath(path) for path in copy.paths], os.path.dirname(copy.top)
+
+    def refuse(event: str, args: Any) -> None:
+        if event in CHANGES and (event != "open" or args[2] & (os.O_WRONLY | os.O_RDWR | os.O_CREAT)):
+            for path in (os.fsdecode(one) for one in args[:2] if isinstance(one, (str, bytes, os.PathLike))):
+                if around(full := os.path.realpath(path), originals) and not around(full, [scratch]):
+                    raise PermissionError(errno.EACCES, NOT_IN_COPY, path)
+
+    copy.UNREACHABLE = NOT_IN_COPY
+    patches.add_audit_hook(refuse)
 
 
 def as_text(data: bytes) -> bytes:

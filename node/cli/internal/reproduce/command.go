@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,16 +19,18 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/python"
+	"pytasks/taskpacks/shelljob"
 )
 
-// Command downloads the code and the files of a task to dir, an absolute path without links. It returns the command
-// that runs the task, and the version of its Python. o needs Python, Cache and Env. The caller must close the
-// ExtraFiles of the command.
+// Command downloads the code, the files and the folder of a task to dir, an absolute path without links. It returns
+// the command that runs the task, and the version of its Python. o needs Python, Cache and Env. The caller must close
+// the ExtraFiles of the command.
 func (t *Task) Command(ctx context.Context, dir string, o python.DebugOptions) (*exec.Cmd, string, error) {
 	o.Dir = filepath.Join(dir, taskpacks.CleanFileName(fsm.PackKey(t.Type, t.Release))) // the runner reads this name
 	// As on a node, the folders of the call have a parent of their own.
 	start, work, tmp := filepath.Join(dir, "start"), filepath.Join(dir, "call", "work"), filepath.Join(dir, "call", "tmp")
-	for _, folder := range []string{o.Dir, o.Cache, start, work, tmp} {
+	top, home := filepath.Join(dir, "copy"), filepath.Join(dir, "home")
+	for _, folder := range []string{o.Dir, o.Cache, start, work, tmp, top, home} {
 		if err := os.MkdirAll(folder, 0o700); err != nil {
 			return nil, "", err
 		}
@@ -44,7 +47,17 @@ func (t *Task) Command(ctx context.Context, dir string, o python.DebugOptions) (
 	if err != nil {
 		return nil, "", err
 	}
-	frame, err := t.request(ctx, work, tmp)
+	if t.Folder != "" {
+		paths, err := t.copyFolder(ctx, top)
+		if err != nil {
+			return nil, "", fmt.Errorf("get the folder of the task: %w", err)
+		}
+		start = top + paths[1]
+		// The runner puts links to the copy into HOME, so that must not be the user's.
+		cmd.Env = append(cmd.Env, "_PYTASKS_FOLDER="+paths[0], "_PYTASKS_FOLDER_TOP="+top, "_PYTASKS_FOLDER_NOTES=",
+			"PWD="+start, "HOME="+home, "_PYTASKS_USER_HOME="+os.Getenv("HOME"))
+	}
+	frame, err := t.request(ctx, work, tmp, start)
 	if err != nil {
 		return nil, "", err
 	}
@@ -80,6 +93,26 @@ func (t *Task) unpack(ctx context.Context, dir, target string) error {
 	return err
 }
 
+// copyFolder downloads the folder and the data of the task to top, which then stands for / of the caller's machine, as on
+// a node without mounts. It returns the caller's paths of the folder and of the working directory.
+func (t *Task) copyFolder(ctx context.Context, top string) (paths [2]string, err error) {
+	root, err := os.OpenRoot(top)
+	if err != nil {
+		return paths, err
+	}
+	defer root.Close()
+	unset := paths[:]
+	err = t.api.TaskFolder(ctx, t.ID, func(archive io.Reader) error {
+		return shelljob.EachInArchive(archive, func(e shelljob.Entry, content io.Reader) error {
+			if len(unset) > 0 {
+				unset[0], unset = filepath.Join("/", string(e.Path)), unset[1:]
+			}
+			return e.Create(root, filepath.Clean(string(e.Path)), content)
+		})
+	})
+	return paths, err
+}
+
 // advice says what to do if an interpreter lacks a package, or has the wrong version.
 func (t *Task) advice(interpreter string) string {
 	text := "Install what is missing with `" + interpreter + " -m pip install`, or choose another Python with --python."
@@ -90,8 +123,8 @@ func (t *Task) advice(interpreter string) string {
 }
 
 // request returns the request for the worker, as package process describes it. It downloads the files in the arguments
-// to folders beside work.
-func (t *Task) request(ctx context.Context, work, tmp string) ([]byte, error) {
+// to folders beside work. Only a task with a folder starts in cwd.
+func (t *Task) request(ctx context.Context, work, tmp, cwd string) ([]byte, error) {
 	var paths []string
 	placed := map[[2]string]taskpacks.File{} // by digest and name
 	args, err := taskpacks.ReplaceFiles(t.Args, func(f taskpacks.File) (json.RawMessage, error) {
@@ -121,11 +154,12 @@ func (t *Task) request(ctx context.Context, work, tmp string) ([]byte, error) {
 		Task     string          `json:"task"`
 		Dir      string          `json:"dir"`
 		Tmp      string          `json:"tmp"`
+		Cwd      string          `json:"cwd"`
 		Parent   string          `json:"parent"`
 		Tags     bool            `json:"tags"`
 		RunsCode bool            `json:"runs_code,omitempty"`
 		Args     json.RawMessage `json:"args"`
-	}{paths, t.ID, max(1, t.Attempt), "local", t.Type, work, tmp, t.Parent, true, t.Spec.RunsCode, args})
+	}{paths, t.ID, max(1, t.Attempt), "local", t.Type, work, tmp, cwd, t.Parent, true, t.Spec.RunsCode, args})
 }
 
 // download writes a file to its Path, and sets its Size.

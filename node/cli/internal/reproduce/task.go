@@ -1,7 +1,7 @@
 // Package reproduce prepares a task of a cluster to run on this machine, for `pytasks task debug`.
 //
 // Find reads only records, and says who besides the caller has chosen what the task runs. Task.Command then downloads
-// the code and the files. The part that runs in Python is taskpacks/python/runner/debug.py.
+// the code, the files and the folder. The part that runs in Python is taskpacks/python/runner/debug.py.
 package reproduce
 
 import (
@@ -45,6 +45,9 @@ func Find(ctx context.Context, api *client.Client, id string) (*Task, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case record.Program:
+		return nil, fmt.Errorf("this task is a submitted program, and only its Python calls can run here; "+
+			"`pytasks task ls --run %s --status FAILURE` lists the failed tasks of its run", record.Run)
 	case record.Release == "":
 		return nil, fmt.Errorf("%s is Go code that is compiled into the nodes; only Python tasks can run here", record.Type)
 	case !who.Can.Packs:

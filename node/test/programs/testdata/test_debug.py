@@ -167,6 +167,20 @@ class Frames(Case):
         shows = ["share()", "(3, 4, 7)"]
         self.debug(newest("sums.call.share"), self.token, typed="p n, BASE, FACTOR\ncontinue\n", shows=shows)
 
+    def test_the_call_has_its_folder(self):
+        run_script("rates", """
+            import pathlib, pytasks
+
+            def rate():
+                return 1 / int(pathlib.Path("n.txt").read_text())
+
+            if __name__ == "__main__":
+                pathlib.Path("n.txt").write_text("0")
+                pytasks.Executor(folder=".").submit(rate).exception()
+                pathlib.Path("n.txt").unlink()
+        """, self.token)
+        self.debug(newest("rates.call.rate"), self.token, shows=["\nZeroDivisionError", "rate()\n-> return 1 /"])
+
     def test_breakpoint_and_result(self):
         shows = ["'hello'", "did not fail here. Its result:\n{7}"]
         self.debug(self.total, self.token, typed="p text\ncontinue\n", status=0, shows=shows, FIXED="1")

@@ -23,7 +23,8 @@ class OutsideWrites:
         is_temporary = os.path.dirname(self.root) == base  # --task-env may name another one
         exempt = (".", "files-") if has_workdir else (".",)  # libraries keep caches and settings under hidden names
         self.home = ChangedFiles(self.root, exempt) if is_temporary else None
-        self.attempts = posix.open(base + "/outside", os.O_RDONLY) if "cwd" in request else None
+        has_list = "cwd" in request and posix.access(base + "/outside", os.F_OK)  # not for `pytasks task debug`
+        self.attempts = posix.open(base + "/outside", os.O_RDONLY) if has_list else None
         self.last: object = None  # the id of a task and its paths; a generator asks for each item
 
     def take(self, request: Dict[str, Any]) -> List[str]:
