@@ -6,6 +6,8 @@ import shutil
 import subprocess
 import sys
 import unittest
+import urllib.error
+import urllib.request
 
 from data import WithData, setUpModule  # noqa: F401
 from support import DATA_DIRS, PATIENCE, ask
@@ -173,6 +175,9 @@ class Copies(Debugging):
         token = self.cli("apikey", "add", "test", "--for", "bob").strip()
         out = self.debug(id, "--yes", shows=["only that user can download it"], PYTASKS_TOKEN=token)
         self.assertNotIn("(Pdb)", out)
+        reader = self.cli("apikey", "add", "reader", "--scopes", "tasks:read").strip()  # of the owner
+        request = urllib.request.Request(ADDRS[0] + "/task/%s/folder" % id, None, {"Authorization": "Bearer " + reader})
+        self.assertRaisesRegex(urllib.error.HTTPError, "403", urllib.request.urlopen, request)
 
 
 class Elsewhere(Debugging):
