@@ -65,6 +65,11 @@ type changesHead struct {
 
 // End implements taskpacks.FolderCopy.
 func (t *tree) End(ctx context.Context, pid int, outcome error) error {
+	if outcome != nil {
+		t.shelf.mu.Lock()
+		t.version.hasFailed = true
+		t.shelf.mu.Unlock()
+	}
 	if err := t.end(ctx, pid, outcome); err != nil {
 		t.isBroken = true
 		return &taskpacks.Error{

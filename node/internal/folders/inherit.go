@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path"
@@ -15,6 +16,9 @@ import (
 
 // A program that runs after others starts with their files. These become own entries of its tree, as those of an earlier
 // call would. So they are no changes of this program, and its saves do not repeat them.
+
+// optunaJournal begins a file whose lines count the earlier ones, so that those of two writers cannot be joined.
+const optunaJournal = `{"op_code"`
 
 // heir applies the saves of earlier programs to a tree.
 type heir struct {
@@ -91,6 +95,9 @@ func (h *heir) join(now, e *entry, oldSize int64, in *saveReader) error {
 		return err
 	}
 	defer file.Close()
+	if head, _ := io.ReadAll(io.LimitReader(file, int64(len(optunaJournal)))); string(head) == optunaJournal {
+		return fmt.Errorf("two of them have added trials to %.200q; give each its own file, or use pytasks.optuna.Storage", e.path)
+	}
 	e.mode, e.size = now.mode, now.size+e.size-oldSize
 	err = in.blocks(e, func(b block, content []byte) error {
 		_, err := file.Write(content[min(max(0, oldSize), int64(len(content))):])

@@ -78,6 +78,7 @@ type version struct {
 	isWhole   bool
 	isSynced  bool
 	isChecked bool // no files from before the node's start are left to check
+	hasFailed bool // a call has failed with it on this node, so its owner may want to debug that
 	users     int
 	usedAt    time.Time
 	build     *build // nil unless it is under way

@@ -30,7 +30,7 @@ const (
 	keepUnused = 10 * time.Minute
 	// keepIfShort replaces keepUnused when space is short. In that time, a program submits the tasks for a new version.
 	keepIfShort = 10 * time.Second
-	// keepLongest limits the life of idle trees, and of files that belong to no version.
+	// keepLongest limits the life of idle trees, of files that belong to no version, and of the versions of failed calls.
 	keepLongest = 3 * 24 * time.Hour
 	// maxIdleTrees limits the trees that wait for a worker. A template reserves two for each CPU.
 	maxIdleTrees = 1024
@@ -196,7 +196,8 @@ func (s *Store) sweepOld() {
 			}
 		}
 		for _, v := range sh.versions {
-			if v != newest[v.series()] && v.users == 0 && time.Since(v.usedAt) > keepUnused {
+			unused := time.Since(v.usedAt)
+			if v != newest[v.series()] && v.users == 0 && unused > keepUnused && (!v.hasFailed || unused > keepLongest) {
 				old[v] = true
 			}
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 func (c commands) runsUndoCommand() *cobra.Command {
-	return c.ClientFlags(&cobra.Command{
+	cmd := c.ClientFlags(&cobra.Command{
 		Use: "undo NAME", Short: "Take back what a run has done to your folder", Args: console.Exactly("NAME"),
 		Long: `Bring back the files that a run has replaced or deleted on this machine in the last 30 days, and remove
 those that it has added. If you have changed one of them since, nothing is replaced: the old files go into
@@ -33,4 +33,6 @@ command needs no cluster.`,
 			return folder.Undo(cmd.Context(), args[0])
 		},
 	})
+	_ = cmd.Flags().MarkHidden("json") // it exists, and has no effect
+	return cmd
 }

@@ -138,6 +138,20 @@ class Chains(Experiments):
         self.assertEqual(self.cli("runs", "attach", self.run_of("d"), status=255), "")
         self.assertRegex(self.errors, '"x".* without --after')
 
+    def test_journals_of_optuna_are_not_joined(self):
+        first, holds = '{"op_code": 0}\n', [self.hold(name) for name in "ab"]
+        self.write({"study": first})
+        for name in "ab":
+            self.detach(name, "meet(%r); append('study', %r)" % (name, name))
+        self.detach("c", "", self.after("[ab]"))
+        for _, release in holds:
+            release()
+        self.cli("runs", "attach", self.run_of("c"), status=255)
+        self.assertIn("two of them have added trials", self.errors)
+        for name in "ab":
+            self.cli("runs", "attach", self.run_of(name))
+        self.assertEqual(self.files(), {"study": first + "a", self.run_of("b") + "/study": first + "b"})
+
     def test_a_pool_of_the_later_program(self):
         self.write({"pool.py": PRELUDE + "if __name__ == '__main__': print(pytasks.Pool().map(read, ['x']))"})
         self.detach("a", "write('x', 'a')")

@@ -21,6 +21,7 @@ from .writers import Writers
 
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
 DATABASE = b"SQLite format 3\0"
+OPTUNA_JOURNAL = b'{"op_code"'  # its lines count the earlier ones, so those of two writers cannot be joined
 
 
 class Names:
@@ -123,6 +124,8 @@ class Disk:
             is_file = stat.S_ISREG(info.st_mode)
             is_open = is_file and self.is_program and self.is_in_use(change, info)
             found = Found(FILE if is_file else b"", obstacle=IN_USE if is_open else "")
+            if is_file and self.begins_with(path, OPTUNA_JOURNAL) and self.identity_of(path, info) != change.base:
+                found = Found(b"")
         else:
             found = Found(self.identity_of(path, info))
             if stat.S_ISREG(info.st_mode):
@@ -162,6 +165,10 @@ class Disk:
         for journal in (path + suffix for suffix in JOURNALS):
             info = None if journal in self.paths else lstat(self.index.full(journal))
             if info is not None and info.st_size:
-                with locks.opened(self.index.full(path)) as fd:
-                    return locks.read_at(fd, len(DATABASE), 0) == DATABASE
+                return self.begins_with(path, DATABASE)
+        return False
+
+    def begins_with(self, path: str, start: bytes) -> bool:
+        with contextlib.suppress(PermissionError), locks.opened(self.index.full(path)) as fd:
+            return locks.read_at(fd, len(start), 0) == start
         return False
