@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/taskpacks"
 )
 
 // unit is the size of the file in most folders. The quota of a user has room for three of them, and a node for four.
@@ -381,6 +382,31 @@ func TestReplacedVersionsGo(t *testing.T) {
 		n.wantRoots("rr")
 		wantError(t, "the replaced version", n.read(versions[1]), fsm.ErrValueLost)
 		must(t, errors.Join(n.read(versions[0]), n.read(versions[2])))
+	})
+}
+
+func TestVersionOfFailedCallStaysForDays(t *testing.T) {
+	run(t, 1, func(t *testing.T, nodes ...*testNode) {
+		n := nodes[0]
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		failed := newSample("ann", "/r", map[string]string{"a": "failed"})
+		_, err := n.send(failed, false)
+		must(t, err)
+		u, err := n.Fetch(ctx, &fsm.Task{Owner: "ann", Folder: failed.id[:]})
+		must(t, err)
+		untouched := &tree{shelf: u.shelf, version: u.version}
+		must(t, untouched.End(taskpacks.WithCall(ctx, taskpacks.Call{Folder: u}), 0, errors.New("division by zero")))
+		u.Close()
+		time.Sleep(time.Second)
+		_, err = n.send(newSample("ann", "/r", map[string]string{"a": "newest"}), false)
+		must(t, err)
+		go n.Run(ctx)
+		for _, want := range []string{"rr", "r"} {
+			time.Sleep(keepLongest * 2 / 3)
+			synctest.Wait()
+			n.wantRoots(want)
+		}
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"pytasks/fsm"
+	"pytasks/node/cli/internal/console"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/python"
@@ -75,7 +76,7 @@ func (t *Task) Command(ctx context.Context, dir string, o python.DebugOptions) (
 // unpack downloads the archive of the release to dir, and unpacks it into target.
 func (t *Task) unpack(ctx context.Context, dir, target string) error {
 	path, err := t.api.DownloadRelease(ctx, t.Pack.Name, t.Release, dir)
-	if isNotFound(err) {
+	if console.IsNotFound(err) {
 		return fmt.Errorf("%w (if the pack is there, the node is too old: upgrade it)", err)
 	}
 	if err != nil {

@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"pytasks/fsm/refs"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/console"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 )
@@ -66,7 +66,7 @@ func Find(ctx context.Context, api *client.Client, id string) (*Task, error) {
 	t := &Task{Task: record, api: api}
 	t.Pack, err = api.Release(ctx, taskpacks.PackOf(t.Type), t.Release)
 	switch {
-	case isNotFound(err):
+	case console.IsNotFound(err):
 		return nil, fmt.Errorf("the cluster no longer has the code of this task, release %s of %s; "+
 			"install or send that version again", t.Release, taskpacks.PackOf(t.Type))
 	case err != nil:
@@ -120,7 +120,7 @@ func (t *Task) findOthers(ctx context.Context, caller string) (err error) {
 		}
 		which = "It goes back to the task " + task.Type + ", which"
 	}
-	if err != nil && !isNotFound(err) {
+	if err != nil && !console.IsNotFound(err) {
 		return err
 	}
 	note("It goes back to a deleted task or release of", "")
@@ -133,9 +133,4 @@ func releaseIn(pack *wire.Pack, release string) wire.PackRelease {
 		return pack.Releases[i]
 	}
 	return wire.PackRelease{}
-}
-
-func isNotFound(err error) bool {
-	refused, ok := errors.AsType[*client.APIError](err)
-	return ok && refused.Status == http.StatusNotFound
 }
