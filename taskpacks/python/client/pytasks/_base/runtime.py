@@ -129,6 +129,17 @@ def original(fn):
     return fn
 
 
+def cells_of(function) -> dict:
+    """Returns the variables that a function has from those around it, by the index of their cells."""
+    cells = {}
+    for index, cell in enumerate(function.__closure__ or ()):
+        try:
+            cells[index] = cell.cell_contents
+        except ValueError:
+            pass  # the variable has no value yet
+    return cells
+
+
 started = time.time()
 sources: dict = {}  # the contents of files with tasks, by path
 indexes: list = []  # the _folder.index.Index of each folder that this process has sent

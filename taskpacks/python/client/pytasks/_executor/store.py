@@ -14,8 +14,9 @@ import types
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Tuple
 
 from .. import stored
+from .._base.runtime import cells_of
 from .._program import pickling
-from .._program.pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
+from .._program.pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, is_atom
 from .._sharing import objects
 from .._transport.features import UPGRADE
 from .._transport.outbox import MAX_VALUE

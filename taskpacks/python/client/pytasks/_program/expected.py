@@ -135,7 +135,7 @@ def take_over(own: Any, new: Any, change: Change) -> object:
             return new
         for name in "__code__", "__defaults__", "__kwdefaults__":
             change(own, [name], getattr(new, name))
-        for index, inside in pickling.cells_of(new).items():
+        for index, inside in runtime.cells_of(new).items():
             change(own, ["__closure__", str(index), "cell_contents"], inside)
         return own
     module = getattr(sys.modules.get("torch.nn"), "Module", ())

@@ -614,19 +614,9 @@ def globals_of(function: types.FunctionType) -> Tuple[Dict[str, Any], List[Any]]
     return {name: scope[name] for name, *_ in chains if name in scope}, modules
 
 
-def cells_of(function: types.FunctionType) -> Dict[int, Any]:
-    cells = {}
-    for index, cell in enumerate(function.__closure__ or ()):
-        try:
-            cells[index] = cell.cell_contents
-        except ValueError:
-            pass  # the variable has no value yet
-    return cells
-
-
 def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, Any]]:
     attributes = {name: getattr(function, name) for name in ATTRIBUTES}
-    return dict(attributes, __annotations__=sendable_annotations(function)), cells_of(function)
+    return dict(attributes, __annotations__=sendable_annotations(function)), runtime.cells_of(function)
 
 
 def new_function(code: types.CodeType, module: str) -> Any:

@@ -14,6 +14,7 @@ import types
 from inspect import CO_VARARGS, CO_VARKEYWORDS
 from typing import Any, Callable, Dict, Iterable, Iterator, Tuple
 
+from .._base.runtime import cells_of
 from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file, standard_among
 from .._source.sources import UNSET, Scope, is_own
@@ -370,11 +371,8 @@ def is_data(value: object, depth: int = 3) -> bool:
 
 def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
     """Yields the variables that a function has from those around it, each with its path."""
-    for index, cell in enumerate(fn.__closure__ or ()):
-        try:
-            yield ("__closure__", str(index), "cell_contents"), cell.cell_contents
-        except ValueError:
-            pass  # it has no value yet
+    for index, value in cells_of(fn).items():
+        yield ("__closure__", str(index), "cell_contents"), value
 
 
 def is_cached(value: Any) -> bool:

@@ -17,7 +17,7 @@ import sys
 from types import CodeType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from .._base.runtime import original
+from .._base.runtime import cells_of, original
 from .._base.signature import signature as signature_of
 from .exact_default import read_file
 from .statements import DEFINITIONS, FUNCTIONS, first_line, is_main_check
@@ -111,11 +111,7 @@ def parts_of(value: object) -> Dict[str, object]:
     elif inspect.ismethod(value):
         parts = {"self": value.__self__}
     elif inspect.isfunction(value):
-        for name, cell in zip(value.__code__.co_freevars, value.__closure__ or ()):
-            try:
-                parts[name] = cell.cell_contents
-            except ValueError:
-                pass  # the variable has no value yet
+        parts.update({value.__code__.co_freevars[index]: inside for index, inside in cells_of(value).items()})
     return parts
 
 

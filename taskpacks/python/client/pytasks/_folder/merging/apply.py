@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import hashlib
 import os
 import shutil
 import stat
@@ -14,6 +13,7 @@ from typing import Callable, Dict, Iterator, NamedTuple, Optional, Sequence
 
 from ..._base.conventions import native
 from ..._base.notices import tell
+from ..._transport.checks import sha256_of
 from .. import locks
 from ..format import ENCODING, FOLDER, LINK
 from ..scan import lstat
@@ -207,10 +207,7 @@ def chunks_of(fd: int, start: int, end: int) -> Iterator[bytes]:
 
 
 def hash_of(fd: int, offset: int, size: int) -> str:
-    sum = hashlib.sha256()
-    for chunk in chunks_of(fd, offset, offset + size):
-        sum.update(chunk)
-    return sum.hexdigest()
+    return sha256_of(chunks_of(fd, offset, offset + size))
 
 
 def copy_without(full: str, appends: Sequence[Step], to: str) -> None:
