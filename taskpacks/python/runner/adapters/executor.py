@@ -3,6 +3,7 @@ tasks whose callers may send code anyway. A process that has run one such task r
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import functools
 import json
@@ -591,11 +592,9 @@ class Batch:
             described = dict(described, position=position)
         parcels = []
         for version in lambda: err, lambda: without_unpicklable(err):
-            try:
+            with contextlib.suppress(Exception):  # without a parcel, the caller gets a stand-in
                 parcels.append(self.pack(version()))
                 break
-            except Exception:
-                pass  # without a parcel, the caller gets a stand-in
         return Failure(parcels, described, is_fatal, "")
 
 

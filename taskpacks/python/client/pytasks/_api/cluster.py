@@ -1,6 +1,7 @@
 """The cluster, and the tasks that are installed there."""
 
 import collections
+import contextlib
 import datetime
 import os
 import threading
@@ -213,10 +214,8 @@ class Cluster(Tasks):
             pack = self._packs[name] = self._read_pack(name)
         elif time.monotonic() - pack.read_at > (KEEP_PACK if max_age is None else max_age):
             pack.read_at = time.monotonic()  # if no node can answer, the next calls do not wait for that again
-            try:
+            with contextlib.suppress(ClusterError):  # the old description is probably right
                 pack = self._packs[name] = self._read_pack(name, patience=0)
-            except ClusterError:
-                pass  # the old description is probably right
         return pack
 
     def _read_pack(self, name, patience=None):

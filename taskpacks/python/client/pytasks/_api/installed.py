@@ -1,5 +1,6 @@
 """Tasks that are installed in the cluster, as Python functions."""
 
+import contextlib
 import inspect
 import time
 from urllib.parse import quote
@@ -120,10 +121,8 @@ class InstalledTask(RemoteTask):
         """Returns a call as a Submission. If the arguments do not fit the known Description, looks for a newer
         one."""
         known = known or self.description()
-        try:
+        with contextlib.suppress(TypeError):
             return self.request(known, args, kwargs)
-        except TypeError:
-            pass
         return self.request(self.description(known), args, kwargs)
 
 

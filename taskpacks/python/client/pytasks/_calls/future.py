@@ -98,10 +98,8 @@ class TaskFuture(Future):
                 err = better.with_traceback(None)
             if self.request != refused:
                 return True
-        try:
+        with contextlib.suppress(ValueError, RecursionError):  # the value cannot be shown
             err = explain_type(err, without_tags(self.request.as_json()))
-        except (ValueError, RecursionError):
-            pass  # the value cannot be shown
         self.fail(err)
         return False
 
@@ -118,7 +116,7 @@ class TaskFuture(Future):
             self._has_printed = True
         if self._folder and "changes" in task:
             self._changed = sum(file.size for file in task["changes"])
-        try:
+        with contextlib.suppress(concurrent.futures.InvalidStateError):  # cancel was faster
             if self._status == "SUCCESS" and "readers" in task and not self._has_output:
                 self.set_result(Received(ClusterError(INTERMEDIATE % task["id"], "intermediate", 409)))
             elif self._status in ("SUCCESS", SKIPPED):
@@ -131,8 +129,6 @@ class TaskFuture(Future):
                 self._set_cancelled()
             else:
                 self.set_exception(failure_of(task, self.queue.nodes.page_of(task["id"])))
-        except concurrent.futures.InvalidStateError:
-            pass  # cancel was faster
 
     def fail(self, err):
         """Takes the reason why the result will never be known here."""
@@ -144,10 +140,8 @@ class TaskFuture(Future):
             self._unread = Reporter(Loss("the task " + self.request.type, err))
             if self._acknowledged:
                 self._acknowledge()
-        try:
+        with contextlib.suppress(concurrent.futures.InvalidStateError):
             self.set_exception(err)
-        except concurrent.futures.InvalidStateError:
-            pass
 
     def _when_done(self, callback):
         """Adds a callback that runs only if somebody keeps the future."""

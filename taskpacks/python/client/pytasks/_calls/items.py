@@ -1,5 +1,6 @@
 """Reads what a task yields while it runs."""
 
+import contextlib
 import itertools
 import os
 
@@ -87,10 +88,8 @@ def read(future, position, cancel):
                     raise ClusterError("The items of task %s did not arrive: the connection breaks every time." % future.id)
     except (GeneratorExit, KeyboardInterrupt):
         if cancel and process == os.getpid():
-            try:
+            with contextlib.suppress(ClusterError):  # nobody waits for an answer
                 future.cancel()
-            except ClusterError:
-                pass  # nobody waits for an answer
         raise
     if nodes.has_tags and (end.get("code") == "no_items" or needs_result):
         yield from rest_of(future, position, end)

@@ -14,6 +14,7 @@ none. It is an object with these members:
 from __future__ import annotations
 
 import ast
+import contextlib
 import hashlib
 import json
 import os
@@ -489,11 +490,9 @@ class Packer:
             return {"marker": ["__main__" if module == self.main["__name__"] else module, inner]}
         kind = type(value)
         is_open = depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS
-        try:
+        with contextlib.suppress(JSONError):
             if not (is_open and self.has_marker(value)):
                 return {"value": exact.encode(value, name, INLINE, is_current=self.is_current)}
-        except JSONError:
-            pass
         if reference_to(value) or getattr(value, "__module__", None) == self.main["__name__"] and callable(value):
             return {"name": self.name_of(name, value)}
         if is_open:

@@ -16,6 +16,7 @@ runner/checks/generators.py, and "notices" from _program/expected.py."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
@@ -166,7 +167,7 @@ def is_about_node(kind: str, note: Dict[str, Any]) -> bool:
 
 def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
     """Yields the paths for which a local call would have had another outcome."""
-    try:
+    with contextlib.suppress(OSError, ValueError):  # it is not here either
         if os.path.abspath(path).startswith("\\\\.\\"):
             return  # Windows has devices such as con in every folder
         if "inode" in note and os.stat(path).st_ino == note["inode"]:
@@ -184,8 +185,6 @@ def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
                 yield path
         elif os.access(path, os.R_OK):
             yield path
-    except (OSError, ValueError):
-        pass  # it is not here either
 
 
 def unseen(folder: str, note: Dict[str, Any]) -> List[str]:

@@ -4,6 +4,7 @@ This is the only place where a client unpickles. It gets only tasks that its own
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import socket
@@ -206,12 +207,11 @@ def show(output: List[Tuple[int, bytes]]) -> None:
                 log.exception("a handler or filter of logging has raised an exception")
             continue
         stream = sys.stdout if fd == 1 else sys.stderr
-        try:
+        # The program may have no such stream, or have closed it. The task's log has the text.
+        with contextlib.suppress(AttributeError, OSError, ValueError):
             try:
                 stream.write(data.decode())
             except UnicodeError:
                 stream.flush()
                 stream.buffer.write(data)
             stream.flush()
-        except (AttributeError, OSError, ValueError):
-            pass  # the program has no such stream, or has closed it; the task's log has the text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import time
 import weakref
@@ -20,10 +21,8 @@ def ask(nodes: Any, path: str, field: str) -> Any:
     """Returns a field of a recent answer, or None if the cluster has never given one."""
     read_at, value = recent.setdefault(nodes, {}).get(path) or (float("-inf"), None)
     if time.monotonic() - read_at > KEEP:
-        try:
+        with contextlib.suppress(ClusterError, KeyError, ValueError):  # if the cluster is down, the calls will say so
             value = json.loads(nodes.read("GET", path, patience=0))[field]
-        except (ClusterError, KeyError, ValueError):
-            pass  # if the cluster is down, the calls will say so
         recent[nodes][path] = time.monotonic(), value
     return value
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import os
 import re
 import stat
@@ -41,10 +42,8 @@ class Scanner:
         self.ignores: Dict[str, str] = {}  # as in the index
         self.streams: Set[Tuple[int, int]] = set()  # the files to which this program prints
         for fd in 1, 2:
-            try:
+            with contextlib.suppress(OSError):
                 self.streams.add((os.fstat(fd).st_dev, os.fstat(fd).st_ino or -1))  # some disks of Windows have none
-            except OSError:
-                pass
 
     def scan(self) -> Tuple[List[Found], List[str]]:
         """Returns what differs from the index, and the paths that it must lose. Until the caller has brought the
@@ -73,10 +72,8 @@ class Scanner:
                 return False
             if prefix in self.rules:
                 self.stayed.pop(path, None)
-                try:
+                with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                     self.visit(path, os.lstat(self.root + "/" + path), self.rules[prefix], is_trusted=False)
-                except (FileNotFoundError, NotADirectoryError):
-                    pass
         return True
 
     def walk(self, prefix: str, around: Rules, is_trusted: bool, is_wanted: bool = True) -> str:

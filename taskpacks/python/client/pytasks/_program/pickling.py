@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import abc
 import builtins
+import contextlib
 import copyreg
 import functools
 import importlib
@@ -344,10 +345,8 @@ def differences(versions: Dict[str, str], is_worker: bool) -> List[str]:
 def find_cloudpickle() -> Any:
     """Returns the module cloudpickle, or None."""
     for name in CLOUDPICKLES:
-        try:
+        with contextlib.suppress(ImportError):
             return importlib.import_module(name)
-        except ImportError:
-            pass
     return None
 
 
@@ -396,10 +395,8 @@ def import_module(name: str, here: str) -> Any:
     except ModuleNotFoundError as err:
         for new, old in (*MOVED.items(), CLOUDPICKLES, CLOUDPICKLES[::-1]):
             if (name + ".").startswith(new + "."):
-                try:
+                with contextlib.suppress(ImportError):
                     return importlib.import_module(old + name[len(new):])
-                except ImportError:
-                    pass
         advice = ". " + SEND_YOURS if here == "on the cluster" else ""
         raise Incompatible("the module %s is not installed %s%s" % (err.name or name, here, advice)) from None
 

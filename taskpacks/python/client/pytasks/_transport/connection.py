@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import http.client
 import json
@@ -80,21 +81,18 @@ class Response:
 
     def lines(self):
         """Yields lists of the complete lines of the body, also empty ones, until it ends or breaks off."""
-        try:
+        # http.client raises all of these if another thread closes the response.
+        with contextlib.suppress(OSError, ValueError, AttributeError, http.client.HTTPException):
             yield from split_lines(self.parts(), whole=True)
             self.finish()
-        except (OSError, ValueError, AttributeError, http.client.HTTPException):
-            pass  # http.client raises all of these if another thread closes the response
 
     def close(self):
         """Ends the connection if the answer has not ended. Another thread that reads from it wakes up."""
         sock, self.sock = self.sock, None
         if sock is None:
             return
-        try:
+        with contextlib.suppress(OSError):  # the node has closed it
             sock.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass  # the node has closed it
         self.connection.close()
 
 
@@ -183,11 +181,9 @@ def early_answer(sock: socket.socket, method: str) -> http.client.HTTPResponse |
         return None
     answer.begin()
     answer.will_close = True
-    try:
+    with contextlib.suppress(OSError):  # the node has closed the connection
         # A node ends its answer to a refused upload when the body ends. SSLSocket.shutdown would also end TLS.
         socket.socket.shutdown(sock, socket.SHUT_WR)
-    except OSError:
-        pass  # the node has closed the connection
     return answer
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import http.client
 import json
@@ -90,14 +91,12 @@ class Log:
 
     def read_text(self, response: Any) -> Iterator[bytes]:
         self.position = ""
-        try:
+        with contextlib.suppress(OSError, http.client.HTTPException):
             response.sock.settimeout(None)  # there is no pulse
             for part in response.parts():
                 yield self.new(part)
             response.finish()
             self.ended = True
-        except (OSError, http.client.HTTPException):
-            pass
 
     def new(self, part: bytes) -> bytes:
         """Returns a part of an answer without what earlier answers had."""

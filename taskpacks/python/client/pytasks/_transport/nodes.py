@@ -2,6 +2,7 @@
 the current one expires: with a password, or with the token itself."""
 
 import base64
+import contextlib
 import http.client
 import ipaddress
 import json
@@ -95,7 +96,7 @@ class Renewal:
             return
         newest, now = self.newest(token), time.time()
         self.state = token, newest, now + RENEW_AGAIN
-        try:
+        with contextlib.suppress(OSError, ValueError, KeyError, http.client.HTTPException):
             response = nodes.send(nodes.in_turn()[0], "POST", "/token", b"", None, 0)
             answer = response.finish()
             if response.status == 200:
@@ -104,8 +105,6 @@ class Renewal:
                 self.state = token, newest, now + (expires - issued) / 2
             elif response.status in (401, 403):
                 self.state = token, newest, float("inf")
-        except (OSError, ValueError, KeyError, http.client.HTTPException):
-            pass
 
 
 def times_of(token):

@@ -3,6 +3,7 @@ has the same rules."""
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -108,12 +109,10 @@ def running_dev() -> str:
     import fcntl
 
     for name in sorted(name for name in os.listdir(folder) if name.startswith("dev-")):
-        try:
+        with contextlib.suppress(OSError):  # the node has just stopped
             with open(os.path.join(folder, name), "rb") as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 except BlockingIOError:
                     return file.read(MAX_FILE).decode()
-        except OSError:
-            pass  # the node has just stopped
     return ""

@@ -16,6 +16,7 @@ The arguments have the names of the function's parameters. The one named $celery
 _attempt.py adds what a task keeps between its attempts. A call without an envelope is not from Celery."""
 
 import base64
+import contextlib
 import itertools
 import json
 import re
@@ -65,10 +66,8 @@ Data = Union[str, bytes]
 
 def pack_payload(content_type: str, encoding: str, data: Data) -> Payload:
     if content_type == JSON:
-        try:
+        with contextlib.suppress(ValueError):
             return {"value": plain(data if isinstance(data, str) else data.decode())}
-        except ValueError:
-            pass
     return opaque(content_type, encoding, data)
 
 
