@@ -193,8 +193,8 @@ def count_fork() -> None:
     forks[-1] += 1
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(before=count_fork, after_in_child=lambda: forks.append(0))
+register_at_fork = getattr(os, "register_at_fork", lambda **hooks: None)  # Windows cannot fork
+register_at_fork(before=count_fork, after_in_child=lambda: forks.append(0))
 for _item in (Call, progress, current):
     _item.__module__ = "pytasks"
 

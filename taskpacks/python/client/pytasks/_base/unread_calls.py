@@ -6,7 +6,6 @@ dropped, printed at the end of the program, and raised at the end of a task."""
 from __future__ import annotations
 
 import logging
-import os
 import time
 
 from . import runtime
@@ -77,5 +76,4 @@ def take() -> str:
     return "%d tasks were not submitted, first %s: %s" % (sum(loss.count for loss in losses), first.what, first.why)
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=unknown.clear)
+runtime.register_at_fork(after_in_child=unknown.clear)

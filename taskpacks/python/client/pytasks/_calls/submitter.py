@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import atexit
 import collections
-import os
 import sys
 import threading
 import time
@@ -569,7 +568,6 @@ def flush_at_end_of_child():
         Finalize(None, flush_at_exit, exitpriority=0)
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=start_again)
+runtime.register_at_fork(after_in_child=start_again)
 atexit.register(flush_at_exit)
 runtime.call_ended.append(flush_at_end_of_task)

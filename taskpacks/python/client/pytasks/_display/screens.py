@@ -301,8 +301,7 @@ class Display:
 
 display = Display()
 uploads = Uploads("")
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=display.after_fork)
+runtime.register_at_fork(after_in_child=display.after_fork)
 
 
 class Counted:

@@ -356,5 +356,4 @@ def value_of(input: Call) -> Any:
     return value
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=busy.clear)
+runtime.register_at_fork(after_in_child=busy.clear)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import os
 import sys
 import threading
 from typing import Any, Dict, List, Optional, Tuple
@@ -74,5 +73,4 @@ try:  # where concurrent.futures waits: before all functions of atexit, and also
 except AttributeError:
     pass  # Python 3.8
 submitter.before_flush.append(before_flush)
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=unsent.clear)
+runtime.register_at_fork(after_in_child=unsent.clear)

@@ -10,6 +10,7 @@ import weakref
 from typing import Any, NamedTuple
 
 from .. import stored
+from .._base import runtime
 from .._program.values import is_shared_object
 
 LEVEL = 6  # from this cluster level on, there are mailboxes
@@ -99,5 +100,4 @@ def forget_all() -> None:
     registry = Registry()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=forget_all)
+runtime.register_at_fork(after_in_child=forget_all)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import pickle
 import queue
 import threading
@@ -308,5 +307,4 @@ def server_for(nodes: Any) -> Server:
     return server
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=servers.clear)
+runtime.register_at_fork(after_in_child=servers.clear)
