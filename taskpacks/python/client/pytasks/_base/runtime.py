@@ -167,6 +167,11 @@ def scope() -> "Scope | None":
     return runtime.scope()
 
 
+def folder_copy() -> "Any":
+    """Returns this worker's copy of the program's folder, or None."""
+    return getattr(getattr(runtime, "pack", None), "folder_copy", None)
+
+
 def waiting():
     """Returns a context manager for code that blocks until other tasks have finished. Inside a task,
     it tells the node."""

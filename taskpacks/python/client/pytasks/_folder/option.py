@@ -117,17 +117,13 @@ def inherited(name: str, nodes: Any) -> Any:
     """Returns the value of an option that a task or a submitted program passes on."""
     if name == "data":
         return check_data(list(came_along(nodes)))
-    return check(submitted.folder()) if submitted.is_own(nodes) else getattr(own_copy(), "root", None)
-
-
-def own_copy() -> Any:
-    return getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
+    return check(submitted.folder()) if submitted.is_own(nodes) else getattr(runtime.folder_copy(), "root", None)
 
 
 def came_along(nodes: Any) -> Dict[str, Dict[str, Any]]:
     """Returns the data of this task or submitted program, by the paths at which it finds the folders."""
     if not submitted.is_own(nodes):
-        return dict(getattr(own_copy(), "data", {}))
+        return dict(getattr(runtime.folder_copy(), "data", {}))
     top = os.environ["_PYTASKS_FOLDER_TOP"]
     return data_folders.by_place(top, is_moved=submitted.folder() != os.environ["_PYTASKS_FOLDER"])
 

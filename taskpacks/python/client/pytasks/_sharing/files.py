@@ -23,15 +23,11 @@ STALE = (
 )
 
 
-def folder_copy() -> Any:
-    return getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
-
-
 def names_file(segment: bytes) -> bool:
     """Reports whether a pickle has the path of a file that has been written since this worker began."""
     import pickletools
 
-    copy = folder_copy()
+    copy = runtime.folder_copy()
     if copy is None:
         return False
     with contextlib.suppress(ValueError):  # at the end of what is searched
@@ -45,7 +41,7 @@ def names_file(segment: bytes) -> bool:
 def in_folder(path: Any) -> str:
     """Returns a path relative to the folder, or "" for anything else."""
     full = os.path.abspath(os.fsdecode(path)) if isinstance(path, (str, bytes, os.PathLike)) else ""
-    root = folder_copy().root
+    root = runtime.folder_copy().root
     return os.path.relpath(full, root) if full and is_inside(full, root) and "__pycache__" not in full else ""
 
 
@@ -59,7 +55,7 @@ class Looks:
         self.is_installed = False
 
     def install(self) -> None:
-        if not self.is_installed and folder_copy() is not None:
+        if not self.is_installed and runtime.folder_copy() is not None:
             self.is_installed = True
             patches.add_audit_hook(self.audit)
             patches.wrap(os, "stat", self.stat)

@@ -24,7 +24,7 @@ from .._program import pickling
 from .._transport.connection import is_temporary
 from .._values.failures import ClusterError
 from . import objects
-from .files import folder_copy, looks, names_file
+from .files import looks, names_file
 from .objects import Handle
 
 PIECE = 900 << 10  # nodes take 1 MiB
@@ -188,12 +188,12 @@ def freeze(values: list[Any], share: pickling.Inspect | None = None) -> list[Any
     if pickled.files:
         raise pickle.PicklingError("a pytasks.File cannot go through a shared object: return it from the call")
     segments, buffers, _, versions = pickled.parcel(b"".join)
-    outward = getattr(folder_copy(), "outward", None)
+    outward = getattr(runtime.folder_copy(), "outward", None)
     return [list(map(outward.of_pickle, segments)) if outward else segments, buffers, versions]
 
 
 def thaw(frozen: list[Any], is_worker: bool) -> list[Any]:
     segments, buffers, versions = frozen
-    inward = getattr(folder_copy(), "inward", None)
+    inward = getattr(runtime.folder_copy(), "inward", None)
     segments = list(map(inward.of_pickle, segments)) if inward else segments
     return pickling.load(pickling.Parcel(segments, buffers, [], versions), is_worker)
