@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import sys
 
 from pytasks import Retry
@@ -193,8 +194,6 @@ def is_missing_memory(err):
 
 def refused_data(copy, err):
     """Returns the data folder that the code has tried to change, or "". Libraries may name the file only in a text."""
-    import re
-
     text = message_of(err).replace("\0", "")
     if not re.search("Read-only file system|Permission denied|not permitted|resource busy|cross-device", text):
         return ""

@@ -2,6 +2,7 @@
 
 import _locale
 import _signal  # the module signal only adds enums, which are slow to create
+import errno
 import fcntl
 import gc
 import io
@@ -326,8 +327,6 @@ def exit_process(status, forked):
 
 def keep_truncate_working():
     """Before Linux 6.2, the sandbox has to refuse truncate(2). It allows the same for a file that is open."""
-    import errno
-
     try:
         os.truncate("", 0)
     except OSError as err:

@@ -23,6 +23,7 @@ from .._values.converted import (
 )
 from .._values.plain import dump, encode, writing
 from . import inputs
+from .received import kind_of, warn_once
 from .submission import Members, Submission
 
 Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
@@ -243,7 +244,6 @@ class Writer:
         """Puts the arguments into one scope, so that their common parts stay one object. If that is impossible, it
         warns and returns False."""
         from .._values import exact
-        from .received import kind_of, warn_once
 
         if not any(type(value) is Shared for value in values):
             try:
@@ -408,8 +408,6 @@ class Writer:
 
     def warn(self, part: str, effect: str) -> None:
         if part:
-            from .received import warn_once
-
             what = "an argument" if self.name in ("", "**") else "the argument " + self.name
             text = "%s of %s has %s, which is converted to JSON. %s" % (what, self.parameters.type, part, effect)
             remedy = "{}." if self.parameters.reads_tags else "Only a task in Python can get it as it is."
