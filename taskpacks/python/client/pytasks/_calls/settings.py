@@ -306,7 +306,7 @@ class Look:
                 # Notebooks have always sent it, and the task cannot run without it.
                 tell('%s looks like a secret, and others can read it in the arguments of %s: add secrets=["NAME"] to'
                      ' @task, and read os.environ["NAME"] in the function' % (err, self.fn.__name__))
-                self.values[key] = self.packer.pack_anyway(variable.name, value)
+                self.values[key] = {"value": exact.encode(value, variable.name, INLINE)}
             elif not variable.is_guess and (not is_per_process(value) or variable.name not in self.cells.sources):
                 raise ValueError(
                     "%s uses the variable %s, a %s of this session: pass it as an argument, or create it inside the"
@@ -510,9 +510,6 @@ class Packer:
             return False
         content = fingerprint(value)
         return content is None or content.size < INLINE
-
-    def pack_anyway(self, name: str, value: object) -> dict[str, Any]:
-        return {"value": exact.encode(value, name, INLINE)}
 
     def pack_namespace(self, name: str, value: Any, used: AbstractSet[str] | None, depth: int) -> dict[str, Any]:
         """Leaves out the options that the task does not read, so that --verbose does not defeat the cache."""

@@ -455,7 +455,7 @@ class CodeTracker:
         connected = self.connect({name: variables[name].value for name in digests}, program)
         large = [variable.value for variable in variables.values() if variable.is_large]
         parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
-        inherited = {**settings(), **self.inherited.read()}
+        inherited = {"recursion_limit": sys.getrecursionlimit(), **self.inherited.read()}
         setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
         if self.keeps_workers:
             setup = workers.to_keep(setup, connected.values, self.initializer_summary)
@@ -516,11 +516,6 @@ def key_of(obj: Any) -> Any:
     function. The first closure stands for all, and the newest version replaces the others."""
     name = obj.__qualname__
     return obj.__module__, name, getattr(obj, "__code__", None) if "<" in name else None
-
-
-def settings() -> Dict[str, Any]:
-    """Returns the settings of the interpreter that the workers of a local pool would inherit."""
-    return {"recursion_limit": sys.getrecursionlimit()}
 
 
 # ---- Variables that are pickled together ----
