@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"pytasks/node/cli/internal/commands"
 	"pytasks/node/cli/internal/console"
 	"pytasks/node/cli/internal/foreground"
 	"pytasks/node/cli/internal/reproduce"
@@ -25,7 +24,7 @@ import (
 )
 
 func (c *cli) taskDebugCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use: "debug ID",
 		Long: `Download the code, the arguments and the files of a Python task, and run it on this
 machine. pdb opens at its exception, at a breakpoint(), or when you press Ctrl-C. The record of the task does not change.
@@ -35,13 +34,11 @@ The task gets the packages of your Python, and your environment variables, which
 with your rights and without a sandbox, so the command asks first if the code or the arguments come from another user.`,
 		Example: `  pytasks task debug 01a282cb
   pytasks task debug 01a282cb --python .venv/bin/python`,
-		Args: console.Exactly("ID"),
-	})
-	_ = cmd.Flags().MarkHidden("json") // the output is that of pdb
+	}
 	interpreter := cmd.Flags().String("python", "",
 		"the interpreter (default: that of the active environment or the project, or python3)")
 	yes := cmd.Flags().BoolP("yes", "y", false, "run the code of other users without asking")
-	cmd.RunE = c.WithID(commands.FindTask, func(ctx context.Context, api *client.Client, id string) error {
+	c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		t, err := reproduce.Find(ctx, api, id)
 		if err != nil {
 			return err
@@ -58,7 +55,8 @@ with your rights and without a sandbox, so the command asks first if the code or
 		}
 		return c.debugTask(ctx, api, t, *interpreter)
 	})
-	return c.CompleteFirst(cmd, commands.CompleteIDs)
+	_ = cmd.Flags().MarkHidden("json") // the output is that of pdb
+	return cmd
 }
 
 // confirmCode asks before a task runs whose code or arguments somebody else may have chosen.

@@ -202,15 +202,30 @@ func unknownCommand(group *cobra.Command, word string) error {
 	return console.Usagef("unknown command `%s %s`%s", group.CommandPath(), word, console.SuggestCommand(group, word))
 }
 
+// clientFunc does the work of a command that talks to a cluster.
+type clientFunc = func(ctx context.Context, api *client.Client, args []string) error
+
+// clientCommand completes a command that talks to a cluster. Unless cmd has Args, it takes exactly the arguments
+// that its Use names. complete suggests the first of them, and may be nil.
+func (c *CLI) clientCommand(cmd *cobra.Command, complete console.Completion, run clientFunc) *cobra.Command {
+	if cmd.Args == nil {
+		cmd.Args = console.Exactly(strings.Fields(cmd.Use)[1:]...)
+	}
+	if complete != nil {
+		c.CompleteFirst(cmd, complete)
+	}
+	cmd.RunE = c.WithClient(run)
+	return c.ClientFlags(cmd)
+}
+
 // removeCommand returns an rm command that takes one argument, has no flags of its own, and prints nothing.
 func (c *CLI) removeCommand(
 	arg, short string, remove func(*client.Client, context.Context, string) error, list console.Completion,
 ) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "rm " + arg, Short: short, Args: console.Exactly(arg)})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := &cobra.Command{Use: "rm " + arg, Short: short}
+	return c.clientCommand(cmd, list, func(ctx context.Context, api *client.Client, args []string) error {
 		return c.printDone(remove(api, ctx, args[0]), "removed", args[0])
 	})
-	return c.CompleteFirst(cmd, list)
 }
 
 func (c *CLI) versionCommand() *cobra.Command {

@@ -21,16 +21,15 @@ func (c *CLI) clusterCommand() *cobra.Command {
 }
 
 func (c *CLI) clusterStatusCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the health of the cluster and how to fix problems",
 		Long: `Show the leader, how many more nodes can fail, and how to fix any problems. The exit
 code is 1 if there is a problem, and 0 if there are only warnings.`,
 		Example: `  pytasks cluster status
   pytasks cluster status --watch`,
-		Args: console.Exactly(),
-	})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	}
+	c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		return c.clusterStatus(ctx, api)
 	})
 	return c.Watchable(cmd)
@@ -101,19 +100,17 @@ func summarize(v *client.Cluster) string {
 }
 
 func (c *CLI) clusterStepDownCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "stepdown",
 		Short: "Move leadership to another node",
 		Long: `Move leadership to another node, preferably one that is not draining. This takes a few
 milliseconds. No data is lost and no request fails.`,
-		Args: console.Exactly(),
-	})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	}
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		leader, err := api.StepDown(ctx)
 		if err != nil {
 			return err
 		}
 		return c.PrintEither(map[string]string{"leader": leader}, "%s is the leader now\n", leader)
 	})
-	return cmd
 }

@@ -27,7 +27,7 @@ const browserTimeout = 5 * time.Second
 
 func (c *CLI) dashboardCommand() *cobra.Command {
 	var show bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "dashboard [TASK_ID | PAGE]",
 		Short: "Open the dashboard in a browser",
 		Long: `Open the dashboard in a browser, and sign in with the permissions of the command line.
@@ -42,9 +42,9 @@ For a remembered cluster, the command serves the dashboard on this machine until
   pytasks dashboard 'tasks?status=FAILURE'
   pytasks dashboard --addr https://pytasks.example.com --token @token.txt`,
 		Args: cobra.MaximumNArgs(1),
-	})
+	}
 	cmd.Flags().BoolVar(&show, "print", false, "print the link instead of opening a browser")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, CompleteIDs, func(ctx context.Context, api *client.Client, args []string) error {
 		page, err := findPage(ctx, api, args)
 		if err != nil {
 			return err
@@ -75,7 +75,6 @@ For a remembered cluster, the command serves the dashboard on this machine until
 		}
 		return c.signIn(ctx, api, base, code, link)
 	})
-	return c.CompleteFirst(cmd, CompleteIDs)
 }
 
 // serveDashboard shows the dashboard of a remembered cluster through a relay, until ctx ends.

@@ -46,7 +46,7 @@ func bundleParts(profiles bool) []bundlePart {
 
 func (c *CLI) debugBundleCommand() *cobra.Command {
 	profiles := false
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "bundle [FILE.tar.gz]",
 		Short: "Collect information about all nodes in one file",
 		Long: `Collect information for a bug report: the status, metrics, version and clock of
@@ -57,10 +57,10 @@ secrets, tokens, users, arguments, results or logs.`,
 		Example: `  pytasks debug bundle
   pytasks debug bundle report.tar.gz --pprof`,
 		Args: cobra.MaximumNArgs(1),
-	})
+	}
 	cmd.Flags().BoolVar(&profiles, "pprof", false,
 		"add goroutine and heap profiles; only for nodes on this machine that were started with --pprof")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		name := "pytasks-debug-" + time.Now().UTC().Format("20060102-150405")
 		file := name + ".tar.gz"
 		if len(args) > 0 {
@@ -73,7 +73,6 @@ secrets, tokens, users, arguments, results or logs.`,
 		}
 		return c.writeBundle(file, b)
 	})
-	return cmd
 }
 
 // bundle is the information that was collected.

@@ -30,7 +30,7 @@ func (c *CLI) envCommand() *cobra.Command {
 
 func (c *CLI) envSetCommand() *cobra.Command {
 	var packs []string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "set NAME --pack PACK",
 		Short: "Set an environment variable for the tasks of a pack",
 		Long: `Set an environment variable for the tasks of a pack. The command asks for the value, or
@@ -49,10 +49,10 @@ The next attempt of a task gets the new value. You need not install the pack aga
 			}
 			return console.Exactly("NAME")(cmd, args)
 		},
-	})
+	}
 	cmd.Flags().StringSliceVar(&packs, "pack", nil,
 		"pack whose tasks may use the variable, or '*' for all packs; can be repeated")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		if len(packs) == 0 {
 			return console.Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
 		}
@@ -78,7 +78,6 @@ The next attempt of a task gets the new value. You need not install the pack aga
 		}
 		return c.printDone(nil, "name", args[0])
 	})
-	return cmd
 }
 
 // readValue asks for the value of a variable on the terminal. Without a terminal, it reads all of
@@ -104,18 +103,16 @@ func (c *CLI) envListCommand() *cobra.Command {
 
 func (c *CLI) envRemoveCommand() *cobra.Command {
 	var pack string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "rm NAME",
 		Short: "Remove an environment variable for tasks",
 		Example: `  pytasks var rm OPENAI_API_KEY
   pytasks var rm OPENAI_API_KEY --pack stats`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&pack, "pack", "", "remove it only for this pack (default: for all packs)")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeEnv, func(ctx context.Context, api *client.Client, args []string) error {
 		return c.printDone(api.RemoveEnv(ctx, args[0], pack), "removed", args[0])
 	})
-	return c.CompleteFirst(cmd, completeEnv)
 }
 
 // warnAboutSecrets warns if the tasks of a pack need secrets that are not set.
@@ -143,16 +140,16 @@ func (c *CLI) warnAboutSecrets(ctx context.Context, api *client.Client, p *wire.
 
 func (c *CLI) envImportCommand() *cobra.Command {
 	var pack string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "import FILE --pack PACK",
 		Short: "Set the environment variables in a .env file for the tasks of a pack",
 		Long: `Set the variables in a .env file for the tasks of a pack, as "pytasks var set" does for one. The file "-" is
 standard input. Other variables of the pack stay as they are.`,
 		Example: `  pytasks var import .env --pack shop`,
 		Args:    console.Exactly("FILE"),
-	})
+	}
 	cmd.Flags().StringVar(&pack, "pack", "", "pack whose tasks may use the variables, or '*' for all packs")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		if pack == "" {
 			return console.Usagef("%s needs --pack PACK, or --pack '*' for all packs", cmd.CommandPath())
 		}
@@ -181,7 +178,6 @@ standard input. Other variables of the pack stay as they are.`,
 		return c.PrintEither(map[string]any{"pack": pack, "variables": append([]string{}, names...)},
 			"set %s for %s\n", console.Plural(len(names), "variable"), pack)
 	})
-	return cmd
 }
 
 var (

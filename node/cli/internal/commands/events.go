@@ -34,7 +34,7 @@ func eventFlags(cmd *cobra.Command, f *wire.Filter) {
 
 func (c *CLI) eventsCommand() *cobra.Command {
 	f, since, noFollow := &wire.Filter{}, "", false
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Follow the changes of tasks and workflows",
 		Long: `Print a line whenever a task or a workflow changes, until you press Ctrl-C. If a node fails, the command
@@ -42,13 +42,12 @@ continues at another one of --addr, and misses nothing.`,
 		Example: `  pytasks events
   pytasks events --status FAILURE --type 'shop.*'
   pytasks events --since 1h --no-follow --json`,
-		Args: console.Exactly(),
-	})
+	}
 	eventFlags(cmd, f)
 	console.MomentVar(cmd.Flags(), &since, "since",
 		"first print the events since this time: 2030-01-02T15:04:05Z, or 1h for an hour ago")
 	cmd.Flags().BoolVar(&noFollow, "no-follow", false, "only print the events so far; needs --since")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		if noFollow && since == "" {
 			return console.Usagef("--no-follow needs --since, such as --since 1h")
 		}
@@ -65,7 +64,6 @@ continues at another one of --addr, and misses nothing.`,
 		}
 		return c.printEvents(ctx, events, !noFollow)
 	})
-	return cmd
 }
 
 // printEvents prints events. With follow, it continues until ctx ends. If the first request succeeds, it
@@ -150,7 +148,7 @@ func (c *CLI) webhookCommand() *cobra.Command {
 
 func (c *CLI) webhookSetCommand() *cobra.Command {
 	var hook client.Webhook
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "set NAME URL",
 		Short: "Create or replace a webhook",
 		Long: `Send a request to a URL whenever a task or a workflow finishes. To send other events, use the flags. If
@@ -160,12 +158,11 @@ A new webhook gets a secret, which the command prints once. With it, your server
 the cluster, as https://www.standardwebhooks.com describes.`,
 		Example: `  pytasks webhook set pager https://example.org/pytasks --status FAILURE
   pytasks webhook set billing https://example.org/billing --type 'billing.*'`,
-		Args: console.Exactly("NAME", "URL"),
-	})
+	}
 	eventFlags(cmd, &hook.Filter)
 	cmd.Flags().StringVar(&hook.Secret, "secret", "", "your own secret: whsec_, and 24 to 64 bytes as Base64")
 	cmd.Flags().BoolVar(&hook.NewSecret, "new-secret", false, "replace the secret of the webhook")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeWebhooks, func(ctx context.Context, api *client.Client, args []string) error {
 		hook.URL = args[1]
 		v, raw, err := api.SetWebhook(ctx, args[0], &hook)
 		switch {
@@ -180,7 +177,6 @@ the cluster, as https://www.standardwebhooks.com describes.`,
 		_, err = fmt.Fprintln(c.Out, v.Secret)
 		return err
 	})
-	return c.CompleteFirst(cmd, completeWebhooks)
 }
 
 func (c *CLI) webhookListCommand() *cobra.Command {
@@ -218,14 +214,13 @@ func filterText(f *wire.Filter) string {
 }
 
 func (c *CLI) webhookTestCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "test NAME",
 		Short: "Send a test message to a webhook",
 		Long: `Send a message of the type "test" to a webhook, and print its answer. If the webhook was disabled and
 accepts the message, it gets events again.`,
-		Args: console.Exactly("NAME"),
-	})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	}
+	return c.clientCommand(cmd, completeWebhooks, func(ctx context.Context, api *client.Client, args []string) error {
 		t, raw, err := api.TestWebhook(ctx, args[0])
 		if err != nil {
 			return err
@@ -240,5 +235,4 @@ accepts the message, it gets events again.`,
 		}
 		return err
 	})
-	return c.CompleteFirst(cmd, completeWebhooks)
 }

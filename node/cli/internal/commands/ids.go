@@ -27,22 +27,20 @@ var shortID = regexp.MustCompile(`^[0-9a-f]{4}[0-9a-f-]{0,31}$`)
 // idFunc does the work of a command for one task or workflow.
 type idFunc func(ctx context.Context, api *client.Client, id string) error
 
-// WithID returns the RunE of a command whose first argument is what find turns into an id: FindTask or
-// resolveWorkflow.
-func (c *CLI) WithID(find func(context.Context, *client.Client, string) (string, error), run idFunc) console.RunFunc {
-	return c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+// withID passes run the id that find returns for the first argument of a command: FindTask or resolveWorkflow.
+func withID(find func(context.Context, *client.Client, string) (string, error), run idFunc) clientFunc {
+	return func(ctx context.Context, api *client.Client, args []string) error {
 		id, err := find(ctx, api, args[0])
 		if err != nil {
 			return err
 		}
 		return run(ctx, api, id)
-	})
+	}
 }
 
-// withTask completes a command whose argument is the id of a task.
-func (c *CLI) withTask(cmd *cobra.Command, run idFunc) *cobra.Command {
-	cmd.Args, cmd.RunE = console.Exactly("ID"), c.WithID(FindTask, run)
-	return c.CompleteFirst(cmd, CompleteIDs)
+// WithTask completes a command whose argument is the id of a task.
+func (c *CLI) WithTask(cmd *cobra.Command, run idFunc) *cobra.Command {
+	return c.clientCommand(cmd, CompleteIDs, withID(FindTask, run))
 }
 
 // FindTask returns text if a task has this id. Otherwise it returns the generated id that begins with text, such as

@@ -22,7 +22,7 @@ import (
 func (c *CLI) inviteCommand() *cobra.Command {
 	wanted := wire.NewInvitation{MaxUses: new(1)}
 	var expires string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "invite",
 		Short: "Print the command with which another machine joins",
 		Long: `Print the command with which another machine joins the cluster.
@@ -35,15 +35,15 @@ nodes must be able to connect to it.`,
 		Example: `  pytasks invite
   pytasks invite --temporary
   pytasks invite --temporary --uses 20 --expires 7d --user ann`,
-		Args: console.Exactly(),
-	})
+	}
+	cmd.AddCommand(c.inviteListCommand(), c.inviteRemoveCommand())
 	flags := cmd.Flags()
 	flags.BoolVar(&wanted.Temporary, "temporary", false, "the machine only runs tasks, and never gets the cluster's secret")
 	flags.StringVar(&expires, "expires", "", "how long machines can join with it (default: 1h, or 24h with --temporary)")
 	flags.IntVar(wanted.MaxUses, "uses", 1, "how many machines can join with it; 0 means any number")
 	flags.StringSliceVar(&wanted.Users, "user", nil, "run only the tasks of these users; needs --temporary")
 	flags.StringSliceVar(&wanted.Packs, "pack", nil, "run only the tasks of these packs; needs --temporary")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		if flags.Changed("user") && len(wanted.Users) == 0 || flags.Changed("pack") && len(wanted.Packs) == 0 {
 			return console.Usagef("--user or --pack is empty; leave it out to let the machine run all tasks")
 		}
@@ -61,8 +61,6 @@ nodes must be able to connect to it.`,
 		c.explainInvitation(i, parsed.Addrs)
 		return c.PrintEither(raw, "pytasks start --join %s\n", i.Text)
 	})
-	cmd.AddCommand(c.inviteListCommand(), c.inviteRemoveCommand())
-	return cmd
 }
 
 // explainInvitation says on standard error what an invitation allows, and warns if no other machine can use it.
@@ -99,12 +97,11 @@ func (c *CLI) inviteListCommand() *cobra.Command {
 }
 
 func (c *CLI) inviteRemoveCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "rm ID", Short: "Revoke an invitation", Args: console.Exactly("ID")})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := &cobra.Command{Use: "rm ID", Short: "Revoke an invitation"}
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.RevokeInvitation(ctx, args[0]); err != nil {
 			return err
 		}
 		return c.PrintEither(map[string]string{"revoked": args[0]}, "revoked %s; nodes that have joined with it stay\n", args[0])
 	})
-	return cmd
 }

@@ -29,7 +29,7 @@ func (c *CLI) limitCommand() *cobra.Command {
 
 func (c *CLI) limitSetCommand() *cobra.Command {
 	var running, rate string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "set TYPE [--running N] [--rate N/PERIOD]",
 		Short: "Limit how many tasks of a type run at once, or start in a period",
 		Long: `Limit the tasks of a type on the whole cluster. Tasks beyond the limit wait.
@@ -49,11 +49,11 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 			}
 			return console.Exactly("TYPE")(cmd, args)
 		},
-	})
+	}
 	cmd.Flags().StringVar(&running, "running", "", "how many of the tasks run at once, or none for any number")
 	cmd.Flags().StringVar(&rate, "rate", "",
 		"how many of the tasks start in a period, such as 100/m, or none for any number")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeTypes, func(ctx context.Context, api *client.Client, args []string) error {
 		change := map[string]any{}
 		if running == "none" {
 			change["running"] = nil
@@ -74,16 +74,14 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 		}
 		return c.changeLimit(ctx, api, args[0], change)
 	})
-	return c.CompleteFirst(cmd, completeTypes)
 }
 
 // limitChangeCommand returns a command that makes the same change to any limit.
 func (c *CLI) limitChangeCommand(use, short string, change map[string]any) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: console.Exactly("TYPE")})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	cmd := &cobra.Command{Use: use, Short: short}
+	return c.clientCommand(cmd, completeTypes, func(ctx context.Context, api *client.Client, args []string) error {
 		return c.changeLimit(ctx, api, args[0], change)
 	})
-	return c.CompleteFirst(cmd, completeTypes)
 }
 
 // changeLimit changes a limit, and warns if it applies to no task type.

@@ -78,7 +78,7 @@ func forOtherUser(c *remembered.Cluster, sshUser string) *remembered.Cluster {
 }
 
 func (c *CLI) userInviteCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "invite NAME",
 		Short: "Add a user, and print a line with which they log in",
 		Long: `Add a user to the current cluster, and print a command for their machine. It works once, within a day. Send it
@@ -88,10 +88,9 @@ The user may run any task and their own scripts, and see all tasks. For other ri
 use --again. That also helps with a second machine; the user's earlier line then stops working.`,
 		Example: `  pytasks user invite bob
   pytasks user invite bob --again`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	again := cmd.Flags().Bool("again", false, "print a line for a user who exists")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) (err error) {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) (err error) {
 		if api.Remembered() == nil {
 			return console.Usagef("this needs a cluster from `pytasks up`; for others, use `pytasks user add` and `pytasks apikey add`")
 		}
@@ -120,7 +119,6 @@ use --again. That also helps with a second machine; the user's earlier line then
 		fmt.Fprintf(c.Err, "Send this line to %s. It works once, until %s.\n", user, localTime(key.ExpiresAt))
 		return c.PrintEither(map[string]string{"command": command}, "%s\n", command)
 	})
-	return cmd
 }
 
 func (c *CLI) loginCommand() *cobra.Command {

@@ -39,7 +39,7 @@ func memoryUse(n *client.Member) string {
 
 func (c *CLI) nodeRemoveCommand() *cobra.Command {
 	var force bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "rm NAME",
 		Short: "Remove a node that will not come back",
 		Long: `Remove a node that will not come back. Other nodes run its tasks again. If you do
@@ -53,10 +53,9 @@ data directory to rejoin.
 An invited node needs no --force. Its access ends at once, whether it runs or not, and the invitation
 that it came with is revoked.`,
 		Example: `  pytasks node rm n3`,
-		Args:    console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove and stop the node even if it is running")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeNodes, func(ctx context.Context, api *client.Client, args []string) error {
 		report, err := api.RemoveNodeWithReport(ctx, args[0], force)
 		if err != nil {
 			return err
@@ -66,7 +65,6 @@ that it came with is revoked.`,
 		}
 		return c.PrintEither(map[string]string{"removed": args[0]}, "removed %s\n", args[0])
 	})
-	return c.CompleteFirst(cmd, completeNodes)
 }
 
 // drainPause is how often `node drain` checks whether tasks are still running.
@@ -171,13 +169,12 @@ func (c *CLI) runningTasks(ctx context.Context, api *client.Client, n *client.Me
 }
 
 func (c *CLI) nodeResumeCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:     "resume NAME",
 		Short:   "Start giving tasks to a drained node again",
 		Example: `  pytasks node resume n2`,
-		Args:    console.Exactly("NAME"),
-	})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	}
+	return c.clientCommand(cmd, completeNodes, func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.ResumeNode(ctx, args[0]); err != nil {
 			return err
 		}
@@ -187,7 +184,6 @@ func (c *CLI) nodeResumeCommand() *cobra.Command {
 		}
 		return c.PrintEither(map[string]string{"name": args[0], "status": "resumed"}, "%s %s\n", args[0], afterResume(m))
 	})
-	return c.CompleteFirst(cmd, completeNodes)
 }
 
 // afterResume says whether a resumed node takes tasks. m is nil if that is unknown.
@@ -273,7 +269,7 @@ const listedNodes = 20
 func (c *CLI) nodeListCommand() *cobra.Command {
 	var filter nodeFilter
 	var all bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List the nodes",
 		Long: `List the nodes. On a terminal, a large cluster gets a summary and its first 20 nodes:
@@ -281,14 +277,13 @@ those with problems, then those that hold the log. In a pipe, the list is always
 		Example: `  pytasks node ls
   pytasks node ls --status failed,left
   pytasks node ls --role temporary --label zone=eu`,
-		Args: console.Exactly(),
-	})
+	}
 	cmd.Flags().StringSliceVar(&filter.statuses, "status", nil, "only nodes with one of these: "+nodeStatuses)
 	cmd.Flags().StringSliceVar(&filter.roles, "role", nil, "only nodes with one of these: "+nodeRoles)
 	cmd.Flags().StringSliceVar(&filter.labels, "label", nil, "only nodes with all these labels: KEY=VALUE[,...]")
 	cmd.Flags().BoolVar(&all, "all", false, "list every node of a large cluster")
 	cmd.PreRunE = func(*cobra.Command, []string) error { return filter.check() }
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		view, err := api.Cluster(ctx)
 		switch {
 		case err != nil:

@@ -60,11 +60,11 @@ func thousands(n int64) string {
 	return sign + digits
 }
 
-// showRun returns the RunE of a command that shows the one thing that its argument names.
+// showRun does the work of a command that shows the one thing that its argument names.
 func showRun[T any](
 	c *CLI, read func(*client.Client, context.Context, string) (T, json.RawMessage, error), show func(T) error,
-) console.RunFunc {
-	return c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+) clientFunc {
+	return func(ctx context.Context, api *client.Client, args []string) error {
 		item, raw, err := read(api, ctx, args[0])
 		if err != nil {
 			return err
@@ -73,7 +73,7 @@ func showRun[T any](
 			return c.PrintJSON(raw)
 		}
 		return show(item)
-	})
+	}
 }
 
 // listMethod is a method of the client that returns a list, also as JSON.
@@ -83,8 +83,8 @@ type listMethod[T any] func(*client.Client, context.Context) ([]T, json.RawMessa
 func listCommand[T any](
 	c *CLI, short string, list listMethod[T], heading []string, addRow func(*term.Table, T),
 ) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: short, Args: console.Exactly()})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	cmd := &cobra.Command{Use: "ls", Short: short}
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		items, raw, err := list(api, ctx)
 		if err != nil {
 			return err
@@ -98,7 +98,6 @@ func listCommand[T any](
 		}
 		return table.Flush()
 	})
-	return cmd
 }
 
 // This section shows values that JSON lacks, such as inf or an array.

@@ -86,14 +86,12 @@ func (c *CLI) packListCommand() *cobra.Command {
 }
 
 func (c *CLI) packShowCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:     "show NAME",
 		Short:   "Show the tasks, releases and nodes of a pack",
 		Example: `  pytasks pack show hello`,
-		Args:    console.Exactly("NAME"),
-	})
-	cmd.RunE = showRun(c, (*client.Client).Pack, c.showPack)
-	return c.CompleteFirst(cmd, completePacks)
+	}
+	return c.clientCommand(cmd, completePacks, showRun(c, (*client.Client).Pack, c.showPack))
 }
 
 func (c *CLI) showPack(p *wire.Pack) error {
@@ -137,38 +135,35 @@ func (c *CLI) showPack(p *wire.Pack) error {
 
 func (c *CLI) packRollbackCommand() *cobra.Command {
 	var release string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "rollback NAME",
 		Short: "Go back to an earlier release of a pack",
 		Long: `Go back to the previous release of a pack, or to the one from --release. This
 affects new tasks. Unfinished tasks stay on the release that they were queued for.`,
 		Example: `  pytasks pack rollback hello
   pytasks pack rollback hello --release 0.1+5891b5b5`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&release, "release", "", "release to go back to; \"pytasks pack show\" lists them")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completePacks, func(ctx context.Context, api *client.Client, args []string) error {
 		p, err := api.UsePack(ctx, args[0], release)
 		if err != nil {
 			return err
 		}
 		return c.PrintEither(p, "new tasks of %s now run on release %s\n", p.Name, p.Release)
 	})
-	return c.CompleteFirst(cmd, completePacks)
 }
 
 func (c *CLI) packRemoveCommand() *cobra.Command {
 	var release string
 	var force bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:     "rm NAME",
 		Short:   "Remove a pack from all nodes",
 		Example: `  pytasks pack rm hello`,
-		Args:    console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&release, "release", "", "remove only this release")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the pack even if it has unfinished tasks, which then fail")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completePacks, func(ctx context.Context, api *client.Client, args []string) error {
 		if err := api.RemovePack(ctx, args[0], release, force); err != nil {
 			return err
 		}
@@ -178,5 +173,4 @@ func (c *CLI) packRemoveCommand() *cobra.Command {
 		return c.PrintEither(map[string]string{"removed": args[0]},
 			"removed %s\n", strings.TrimSpace(args[0]+" "+release))
 	})
-	return c.CompleteFirst(cmd, completePacks)
 }

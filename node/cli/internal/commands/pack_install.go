@@ -38,7 +38,7 @@ const installPause = 200 * time.Millisecond
 
 func (c *CLI) packInstallCommand() *cobra.Command {
 	var sum, name string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "install DIR|FILE.py|ZIP|TAR.GZ|URL|NAME",
 		Short: "Install a pack on all nodes",
 		Long: `Install a pack on all nodes, and wait until they are ready. The pack can be a
@@ -59,12 +59,12 @@ release becomes current first.`,
   pytasks pack install . --celery shop.celery:app
   pytasks pack install https://example.com/hello.zip --sha256 5891b5b5...`,
 		Args: console.Exactly("DIR, FILE.py, ZIP, TAR.GZ, URL or NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&sum, "sha256", "", "install only if the archive has this SHA-256")
 	cmd.Flags().StringVar(&name, "name", "", "install the pack under this name")
 	app := ApplicationFlags(cmd)
 	c.environmentFlag(cmd)
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		api.RetryFor = max(api.RetryFor, 30*time.Second)
 		b := c.ProgressBar("installing " + client.Redact(args[0]))
 		defer b.Close()
@@ -98,7 +98,6 @@ release becomes current first.`,
 		defer c.PrintWarnings(p.Warnings)
 		return c.awaitNodes(ctx, api, p, c.Out)
 	})
-	return cmd
 }
 
 // install installs a pack from a folder, an archive, a URL, or by its name in an index. sum and

@@ -32,7 +32,7 @@ func (c *CLI) scheduleSetCommand() *cobra.Command {
 	s := &client.Schedule{}
 	var o console.TaskOptions
 	workflow := ""
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "set NAME WHEN TYPE [ARGUMENT=VALUE... | @FILE | -]",
 		Short: "Create or replace a schedule",
 		Long: `Run a task or a workflow at certain times. If there is a schedule with this name, it is replaced.
@@ -59,7 +59,7 @@ daylight saving.`,
 			}
 			return nil
 		},
-	})
+	}
 	cmd.Flags().StringVar(&s.Timezone, "timezone", "", "time zone of WHEN, such as Europe/Berlin (default UTC)")
 	cmd.Flags().StringVar(&s.Missed, "missed", "",
 		"after the cluster was down: run once (one), not at all (skip), or once for each missed time (all) (default one)")
@@ -70,7 +70,7 @@ daylight saving.`,
 	console.CompleteFlag(cmd, "missed", "one", "skip", "all")
 	console.CompleteFlag(cmd, "overlap", "allow", "forbid", "replace")
 	o.AddAll(cmd, wire.InSchedule)
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		s.Name = args[0]
 		err := setWhen(s, args[1])
 		if err != nil {
@@ -93,7 +93,6 @@ daylight saving.`,
 		}
 		return c.printNextRuns(set)
 	})
-	return cmd
 }
 
 // setWhen sets the times of a schedule, in the spelling that nodes of every release read.
@@ -210,15 +209,12 @@ func typeOf(s *wire.Schedule) string {
 }
 
 func (c *CLI) scheduleGetCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
-		Use: "get NAME", Short: "Show a schedule with its next and its last firings", Args: console.Exactly("NAME"),
-	})
+	cmd := &cobra.Command{Use: "get NAME", Short: "Show a schedule with its next and its last firings"}
 	read := func(api *client.Client, ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 		c.readExact(api)
 		return api.Schedule(ctx, name)
 	}
-	cmd.RunE = showRun(c, read, c.showSchedule)
-	return c.CompleteFirst(cmd, completeSchedules)
+	return c.clientCommand(cmd, completeSchedules, showRun(c, read, c.showSchedule))
 }
 
 func (c *CLI) showSchedule(s *wire.Schedule) error {
@@ -248,13 +244,12 @@ func (c *CLI) showSchedule(s *wire.Schedule) error {
 
 func (c *CLI) scheduleRunCommand() *cobra.Command {
 	var wait bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use: "trigger NAME", Aliases: []string{"run"},
 		Short: "Run the task or the workflow of a schedule now, and print its id",
-		Args:  console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the result and print it")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeSchedules, func(ctx context.Context, api *client.Client, args []string) error {
 		s, _, err := api.Schedule(ctx, args[0])
 		if err != nil {
 			return err
@@ -268,7 +263,6 @@ func (c *CLI) scheduleRunCommand() *cobra.Command {
 		}
 		return c.finishRun(ctx, api, t, wait, false)
 	})
-	return c.CompleteFirst(cmd, completeSchedules)
 }
 
 // scheduleChangeCommand returns a command that changes a schedule and says when it runs next.
@@ -276,7 +270,6 @@ func (c *CLI) scheduleChangeCommand(
 	use, short string,
 	change func(*client.Client, context.Context, string) (*wire.Schedule, json.RawMessage, error),
 ) *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{Use: use, Short: short, Args: console.Exactly("NAME")})
-	cmd.RunE = showRun(c, change, c.printNextRuns)
-	return c.CompleteFirst(cmd, completeSchedules)
+	cmd := &cobra.Command{Use: use, Short: short}
+	return c.clientCommand(cmd, completeSchedules, showRun(c, change, c.printNextRuns))
 }

@@ -26,7 +26,7 @@ func (c *CLI) snapshotCommand() *cobra.Command {
 
 func (c *CLI) snapshotSaveCommand() *cobra.Command {
 	var force bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "save FILE",
 		Short: "Save a snapshot of the running cluster",
 		Long: `Save all data of the cluster to a file: tasks with their arguments and results,
@@ -40,10 +40,9 @@ Keep the file private. It contains arguments and results of tasks, password hash
 that sign tokens, encrypted with the cluster secret.`,
 		Example: `  pytasks snapshot save cluster.snapshot
   pytasks snapshot save - | gpg -e -r ops > cluster.snapshot.gpg`,
-		Args: console.Exactly("FILE"),
-	})
+	}
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite FILE if it exists")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		file, out := args[0], c.Out
 		part := file + ".part"
 		if file != "-" {
@@ -83,7 +82,6 @@ that sign tokens, encrypted with the cluster secret.`,
 		}
 		return c.printSaved(file, &head, size)
 	})
-	return cmd
 }
 
 // printSaved prints what was saved, unless the snapshot itself went to standard output.

@@ -34,16 +34,16 @@ func (c *CLI) taskCommand() *cobra.Command {
 
 func (c *CLI) taskGetCommand() *cobra.Command {
 	var wait bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "get ID",
 		Short: "Show a task",
 		Long: `Show a task: its state, arguments and result. If the cluster has generated the id,
 its first characters are enough.`,
 		Example: `  pytasks task get 01a282cb
   pytasks task get 01a282cb --wait --json`,
-	})
+	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until it is finished")
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	return c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		c.readExact(api)
 		read := func() (*client.Task, error) { return api.Task(ctx, id, 0) }
 		if wait {
@@ -345,14 +345,14 @@ func someIDs(ids []string, count int) string {
 }
 
 func (c *CLI) taskExplainCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "explain ID",
 		Short: "Find out why a task has not started yet",
 		Long: `Say why a task has not started yet, what to do about it, and why each node does not
 run it. The first characters of the id are enough, if no other id has them.`,
 		Example: `  pytasks task explain 01a282cb`,
-	})
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	}
+	return c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		e, err := api.Explain(ctx, id)
 		if err != nil {
 			return err
@@ -382,7 +382,7 @@ run it. The first characters of the id are enough, if no other id has them.`,
 
 func (c *CLI) taskFailuresCommand() *cobra.Command {
 	var filter taskFilter
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "failures",
 		Short: "Show why tasks have failed",
 		Long: `Show the failed tasks in groups. The tasks of a group have the same type and the same error, apart from
@@ -391,10 +391,9 @@ numbers, ids and quoted texts. Tasks that were retried are left out; "--retried 
 When you have fixed the cause, run all tasks of the group again with "pytasks task retry --cause".`,
 		Example: `  pytasks task failures --since 1h
   pytasks task retry --cause 3f2a9c81d4e7`,
-		Args: console.Exactly(),
-	})
+	}
 	filter.flags(cmd, "status", "cause")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		if err := filter.resolve(ctx, api); err != nil {
 			return err
 		}
@@ -422,19 +421,17 @@ When you have fixed the cause, run all tasks of the group again with "pytasks ta
 		}
 		return nil
 	})
-	return cmd
 }
 
 func (c *CLI) taskLogsCommand() *cobra.Command {
 	var follow bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:     "logs ID",
 		Short:   "Print the output of a task",
 		Example: `  pytasks task logs -f 01a282cb`,
-	})
+	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue until the task is finished")
-	_ = cmd.Flags().MarkHidden("json") // the output is that of the task
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		log := &byteCounter{w: c.Out}
 		defer c.ResetColours()
 		if err := api.Log(ctx, id, follow, log); err != nil || log.n > 0 {
@@ -452,6 +449,8 @@ func (c *CLI) taskLogsCommand() *cobra.Command {
 		}
 		return nil // the log was read; the task was only needed for the explanation
 	})
+	_ = cmd.Flags().MarkHidden("json") // the output is that of the task
+	return cmd
 }
 
 // byteCounter counts the bytes that it passes on to w.
@@ -467,14 +466,14 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 }
 
 func (c *CLI) taskStackCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "stack ID",
 		Short: "Show the stack trace of a running task",
 		Long: `Show which line of its code a running task is executing, and which functions called it. The task
 keeps running. This works for Python tasks.`,
 		Example: `  pytasks task stack 01a282cb`,
-	})
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	}
+	return c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		stack, err := api.Stack(ctx, id)
 		if err != nil {
 			return err
@@ -485,14 +484,14 @@ keeps running. This works for Python tasks.`,
 
 func (c *CLI) taskFilesCommand() *cobra.Command {
 	var dir string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "files ID",
 		Short: "List the files of a task, or save those that it returned",
 		Example: `  pytasks task files 01a282cb
   pytasks task files 01a282cb --save plots`,
-	})
+	}
 	cmd.Flags().StringVar(&dir, "save", "", "write the files of the result to this folder")
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	return c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		files, raw, err := api.Files(ctx, id)
 		if err != nil {
 			return err

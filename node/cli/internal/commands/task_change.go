@@ -64,7 +64,7 @@ confirmation. With --all, it deletes every finished task.`,
 func (c *CLI) taskChangeCommand(change *taskChange) *cobra.Command {
 	var filter taskFilter
 	var all, yes bool
-	cmd := c.ClientFlags(&change.cmd)
+	cmd := &change.cmd
 	filter.flags(cmd)
 	cmd.Flags().BoolVar(&all, "all", false, change.action+" every "+stateOf(change.statuses)+" task")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
@@ -84,7 +84,7 @@ func (c *CLI) taskChangeCommand(change *taskChange) *cobra.Command {
 		}
 		return nil
 	}
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, ids []string) error {
+	c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, ids []string) error {
 		if len(ids) > 0 {
 			return c.changeIDs(ctx, api, change, ids)
 		}
@@ -149,7 +149,7 @@ type retryOptions struct {
 
 func (c *CLI) taskRetryCommand() *cobra.Command {
 	var o retryOptions
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "retry ID... | --status FAILURE",
 		Short: "Run finished tasks again",
 		Long: `Queue finished tasks again and print the new ids. The new tasks belong to you. They
@@ -168,7 +168,7 @@ alone select failed tasks.`,
   pytasks task retry --status FAILURE --type hello.main.average --yes
   pytasks task retry --cause 3f2a9c81d4e7
   pytasks task retry --status FAILURE --type 'sim.*' --release latest`,
-	})
+	}
 	o.filter.flags(cmd)
 	cmd.Flags().StringVar(&o.release, "release", "",
 		"run on this release of the pack; \"latest\" is the newest version of a script that the owner of the task has run")
@@ -190,7 +190,7 @@ alone select failed tasks.`,
 		}
 		return nil
 	}
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, ids []string) error {
+	c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, ids []string) error {
 		if len(ids) == 0 && len(o.filter.statuses) == 0 {
 			o.filter.statuses = []string{"FAILURE"}
 		}

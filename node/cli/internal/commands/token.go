@@ -28,7 +28,7 @@ import (
 
 func (c *CLI) tokenCommand() *cobra.Command {
 	var user, file string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Print an API token",
 		Long: `Print an API token. With --user or --password-file, log in as that user. Otherwise,
@@ -39,11 +39,10 @@ The first user of a cluster is ` + local.FirstUser + `. The password is in the f
 in the data directory of the first leader.`,
 		Example: `  export PYTASKS_TOKEN=$(pytasks token --user bob)
   curl -H "Authorization: Bearer $(pytasks token)" http://127.0.0.1:8080/users`,
-		Args: console.Exactly(),
-	})
+	}
 	cmd.Flags().StringVar(&user, "user", local.FirstUser, "user to log in as")
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		if file == "" && !cmd.Flags().Changed("user") {
 			// Do not use PYTASKS_TOKEN. People run this command when that token no longer works.
 			token := ""
@@ -70,7 +69,6 @@ in the data directory of the first leader.`,
 		}
 		return c.PrintEither(map[string]string{"token": token}, "%s\n", token)
 	})
-	return cmd
 }
 
 func (c *CLI) keysCommand() *cobra.Command {
@@ -95,17 +93,15 @@ func (c *CLI) keysListCommand() *cobra.Command {
 }
 
 func (c *CLI) keysRotateCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "rotate",
 		Short: "Sign tokens with a new key",
 		Long: `Create a new key that signs all new tokens. Existing tokens stay valid until they
 expire.`,
-		Args: console.Exactly(),
-	})
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	}
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		return c.printDone(api.RotateKeys(ctx), "rotated", true)
 	})
-	return cmd
 }
 
 // maxPasswordFile limits a file with a password, in bytes.
@@ -208,7 +204,7 @@ func (c *CLI) apiKeyCommand() *cobra.Command {
 func (c *CLI) apiKeyAddCommand() *cobra.Command {
 	var key wire.NewAPIKey
 	var expires string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Create an API key and print it",
 		Long: `Create an API key and print it. You cannot read it again. Programs send it like a token, for example
@@ -219,14 +215,13 @@ A key with any right to tasks can cancel those of its user, unless it is --read-
 		Example: `  pytasks apikey add production --for web --allow 'shop.*'
   pytasks apikey add viewer --read-only
   pytasks apikey add prometheus --scopes metrics:read --expires 365d`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&key.User, "for", "", "the user as whom the key acts (default: you)")
 	cmd.Flags().StringSliceVar(&key.Scopes, "scopes", nil, "scopes of the key, separated by commas")
 	cmd.Flags().StringSliceVar(&key.AllowedTasks, "allow", nil, "tasks that the key may run, separated by commas")
 	cmd.Flags().BoolVar(&key.ReadOnly, "read-only", false, "the key can read tasks, but change nothing")
 	cmd.Flags().StringVar(&expires, "expires", "", "how long the key works, such as 90d (default: until you revoke it)")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		key.Name = args[0]
 		isLimited := cmd.Flags().Changed("scopes") || cmd.Flags().Changed("allow")
 		if isLimited && len(key.Scopes)+len(key.AllowedTasks) == 0 {
@@ -241,7 +236,6 @@ A key with any right to tasks can cancel those of its user, unless it is --read-
 		}
 		return c.PrintEither(raw, "%s\n", added.Key)
 	})
-	return cmd
 }
 
 func (c *CLI) apiKeyListCommand() *cobra.Command {
@@ -258,16 +252,15 @@ func (c *CLI) apiKeyListCommand() *cobra.Command {
 
 func (c *CLI) apiKeyRemoveCommand() *cobra.Command {
 	var user string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "rm NAME",
 		Short: "Revoke an API key",
 		Long: `Revoke an API key. Its open requests end within a second, and the schedules, webhooks and
 invitations that were made with it stop. Tasks that it has submitted still run.`,
 		Example: `  pytasks apikey rm production --for web`,
-		Args:    console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringVar(&user, "for", "", "the user of the key, if several have one with this name")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		revoke := func(user string) error {
 			revoked, raw, err := api.RevokeAPIKeyWithReport(ctx, user, args[0])
 			if err != nil {
@@ -290,5 +283,4 @@ invitations that were made with it stop. Tasks that it has submitted still run.`
 		}
 		return fmt.Errorf("%d users have an API key %q; choose one, as in --for %s", len(keys), args[0], keys[0].User)
 	})
-	return cmd
 }

@@ -28,23 +28,21 @@ const ctrlC = 3 // in raw mode, Ctrl-C is a key like any other
 
 func (c *CLI) topCommand() *cobra.Command {
 	once := false
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "top",
 		Short: "Show a live view of nodes, the queue and running tasks",
 		Long: `Show the nodes, the number of tasks by status, tasks per second, the tasks of the last
 hour, and those that have been running longest. The screen is updated every second. Press q to quit.
 Without a terminal, or with --json, the command prints everything once.`,
-		Args: console.Exactly(),
-	})
+	}
 	cmd.Flags().BoolVar(&once, "once", false, "print everything once")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		screen := term.Of(c.Out)
 		if once || c.JSON || screen == nil || !c.SupportsEscapes() {
 			return c.topOnce(ctx, api)
 		}
 		return c.topLive(ctx, api, screen)
 	})
-	return cmd
 }
 
 // topReader returns a function that reads the state of the cluster, with the rates since the

@@ -24,7 +24,7 @@ func (c *CLI) userAddCommand() *cobra.Command {
 	var scopes, allowed []string
 	var file string
 	var restore bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user and print the password",
 		Long: `Add a user with a random password, and print the password. With --password-file, use that password instead.
@@ -40,13 +40,12 @@ adds them again, with their old tasks. They get a new password, and only the per
 		Example: `  pytasks user add ci --scopes tasks:write,packs:write
   pytasks user add bob --allow 'physics.*'
   pytasks user add bob --restore --scopes tasks:write`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "scopes of the user, separated by commas")
 	cmd.Flags().StringSliceVar(&allowed, "allow", nil, "tasks that the user may run, separated by commas")
 	cmd.Flags().BoolVar(&restore, "restore", false, "add a removed user again, with the tasks that they had")
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		password := rand.Text()
 		if file != "" {
 			var err error
@@ -63,7 +62,6 @@ adds them again, with their old tasks. They get a new password, and only the per
 		}
 		return c.PrintEither(map[string]string{"name": args[0], "password": password}, "%s\n", password)
 	})
-	return cmd
 }
 
 // notNil returns a list for a client.UserChange. It turns nil into an empty list, which
@@ -82,38 +80,36 @@ func (c *CLI) userListCommand() *cobra.Command {
 
 func (c *CLI) userPasswdCommand() *cobra.Command {
 	var file string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "passwd NAME",
 		Short: "Change the password of a user",
 		Long:  `Change the password of a user. The user's tokens become invalid.`,
 		Example: `  pytasks user passwd bob
   pytasks user passwd bob --password-file new-password`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	passwordFlag(cmd, &file)
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeUsers, func(ctx context.Context, api *client.Client, args []string) error {
 		password, err := c.password(file)
 		if err != nil {
 			return err
 		}
 		return c.printDone(api.PutUser(ctx, client.UserChange{Name: args[0], Password: password}), "name", args[0])
 	})
-	return c.CompleteFirst(cmd, completeUsers)
 }
 
 func (c *CLI) userAllowCommand() *cobra.Command {
 	var scopes, deny []string
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "allow NAME [TASK...]",
 		Short: "Change the scopes of a user, and the tasks that they may run",
 		Example: `  pytasks user allow bob physics.main.simulate 'tools.*'
   pytasks user allow bob --deny 'tools.*'
   pytasks user allow bob --scopes tasks:read`,
 		Args: cobra.MinimumNArgs(1),
-	})
+	}
 	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "replace the scopes of the user")
 	cmd.Flags().StringSliceVar(&deny, "deny", nil, "tasks that the user may no longer run")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, completeUsers, func(ctx context.Context, api *client.Client, args []string) error {
 		u, err := api.User(ctx, args[0])
 		if err != nil {
 			return err
@@ -129,7 +125,6 @@ func (c *CLI) userAllowCommand() *cobra.Command {
 		}
 		return c.printDone(api.PutUser(ctx, change), "name", u.Name)
 	})
-	return c.CompleteFirst(cmd, completeUsers)
 }
 
 func (c *CLI) userRemoveCommand() *cobra.Command {
@@ -142,21 +137,19 @@ To add the same user again, use "pytasks user add NAME --restore".`
 
 func (c *CLI) auditCommand() *cobra.Command {
 	var f client.AuditFilter
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "audit",
 		Short: "Print the audit log",
 		Long: `Print the audit log, which records who did what, oldest entries first. Each line is a
 JSON object.`,
 		Example: `  pytasks audit --changes --since 10m
   pytasks audit --after 123456 --limit 1000`,
-		Args: console.Exactly(),
-	})
+	}
 	cmd.Flags().BoolVar(&f.Changes, "changes", false, "leave out everything about tasks and workflows, and uploaded files")
 	console.MomentVar(cmd.Flags(), &f.Since, "since", "only entries since then: a time, or how long ago it was (10m)")
 	cmd.Flags().Uint64Var(&f.After, "after", 0, "only entries after this log index")
 	cmd.Flags().IntVar(&f.Limit, "limit", 0, "stop after this many lines (default: all)")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		return api.Audit(ctx, f, c.Out)
 	})
-	return cmd
 }

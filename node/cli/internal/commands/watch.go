@@ -17,16 +17,16 @@ import (
 
 func (c *CLI) taskWatchCommand() *cobra.Command {
 	logs := false
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "watch ID",
 		Short: "Follow a task until it is finished",
 		Long: `Print a line whenever the state or progress of a task changes, until it is finished.
 The exit code is 0 if the task succeeds, and 1 if not.`,
 		Example: `  pytasks task watch 01a282cb
   pytasks task watch 01a282cb --logs`,
-	})
+	}
 	cmd.Flags().BoolVar(&logs, "logs", false, "print what the task prints; its states go to stderr")
-	return c.withTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
+	return c.WithTask(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		b := c.ProgressBar("waiting for the task")
 		defer b.Close()
 		b.PrintIfSlow("See " + api.TaskPage(id))

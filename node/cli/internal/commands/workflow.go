@@ -31,7 +31,7 @@ func (c *CLI) workflowCommand() *cobra.Command {
 
 func (c *CLI) workflowRunCommand() *cobra.Command {
 	wait := false
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use: "start FILE|-", Aliases: []string{"run"}, SuggestFor: []string{"submit"},
 		Short: "Start a workflow",
 		Long: `Start a workflow from a YAML or JSON file, and print its id. With --wait, follow it until it is finished, and
@@ -54,9 +54,9 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
 		Example: `  pytasks workflow start nightly.yaml --wait
   generate-steps | pytasks workflow start -`,
 		Args: console.Exactly("FILE"),
-	})
+	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "follow the workflow until it is finished")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, args []string) error {
 		definition, err := c.readWorkflow(args[0])
 		if err != nil {
 			return err
@@ -74,7 +74,6 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
 		}
 		return c.printLink(w.ID, api.WorkflowPage(w.ID))
 	})
-	return cmd
 }
 
 // readWorkflow returns the definition of a workflow in a file, or in standard input for -, as JSON.
@@ -108,18 +107,18 @@ func (c *CLI) workflowListCommand() *cobra.Command {
 	var statuses []string
 	var name, owner string
 	var limit int
-	cmd := c.ClientFlags(&cobra.Command{
-		Use: "ls", Short: "List workflows, newest first", Args: console.Exactly(),
+	cmd := &cobra.Command{
+		Use: "ls", Short: "List workflows, newest first",
 		Example: `  pytasks workflow ls --status FAILURE
   pytasks workflow ls --name nightly --json`,
-	})
+	}
 	cmd.Flags().StringSliceVar(&statuses, "status", nil,
 		"only workflows with this status, such as FAILURE; can be repeated")
 	console.CompleteFlag(cmd, "status", "STARTED", "SUCCESS", "FAILURE", "REVOKED")
 	cmd.Flags().StringVar(&name, "name", "", "only workflows with this name")
 	cmd.Flags().StringVar(&owner, "owner", "", "only workflows of this user")
 	cmd.Flags().IntVar(&limit, "limit", 50, "how many workflows to show, at most 1000")
-	cmd.RunE = c.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+	c.clientCommand(cmd, nil, func(ctx context.Context, api *client.Client, _ []string) error {
 		filter := console.QueryOf(map[string]string{"name": name, "owner": owner, "limit": strconv.Itoa(limit)})
 		filter["status"] = statuses
 		workflows, _, err := api.Workflows(ctx, filter)
@@ -145,17 +144,24 @@ func (c *CLI) workflowListCommand() *cobra.Command {
 	return c.Watchable(cmd)
 }
 
+// withWorkflow completes a command whose argument is the id or the name of a workflow.
+func (c *CLI) withWorkflow(cmd *cobra.Command, run idFunc) *cobra.Command {
+	if cmd.Args == nil {
+		cmd.Args = console.Exactly("ID")
+	}
+	return c.clientCommand(cmd, completeWorkflows, withID(resolveWorkflow, run))
+}
+
 func (c *CLI) workflowGetCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use: "get ID|NAME", SuggestFor: []string{"status", "show"},
 		Short: "Show the steps of a workflow",
 		Long: `Show the status and the result of each step. The first characters of the id are enough. A name means the
 newest workflow with that name.`,
 		Example: `  pytasks workflow get nightly
   pytasks workflow get 01a282cb --watch`,
-		Args: console.Exactly("ID"),
-	})
-	cmd.RunE = c.WithID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
+	}
+	c.withWorkflow(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		c.readExact(api)
 		w, err := api.Workflow(ctx, id, 0, true)
 		if err != nil {
@@ -166,7 +172,7 @@ newest workflow with that name.`,
 		}
 		return c.showWorkflow(api, w)
 	})
-	return c.CompleteFirst(c.Watchable(cmd), completeWorkflows)
+	return c.Watchable(cmd)
 }
 
 // showWorkflow prints a workflow and its steps.
@@ -237,16 +243,14 @@ func completeWorkflows(ctx context.Context, api *client.Client) ([]string, error
 }
 
 func (c *CLI) workflowWatchCommand() *cobra.Command {
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "watch ID|NAME",
 		Short: "Follow a workflow until it is finished",
 		Long: `Print a line whenever a step of a workflow starts or ends. When the workflow is finished, print the results of
 its steps. The exit code is 0 if the workflow succeeds, and 1 if not.`,
 		Example: `  pytasks workflow watch nightly`,
-		Args:    console.Exactly("ID"),
-	})
-	cmd.RunE = c.WithID(resolveWorkflow, c.awaitWorkflow)
-	return c.CompleteFirst(cmd, completeWorkflows)
+	}
+	return c.withWorkflow(cmd, c.awaitWorkflow)
 }
 
 // awaitWorkflow waits until a workflow is finished, and prints it. While it waits, it reports on standard error
@@ -340,7 +344,6 @@ func (c *CLI) workflowCancelCommand() *cobra.Command {
 		Long: `Cancel the unfinished steps of a workflow. Running tasks are stopped. To continue later, use "pytasks
 workflow rerun".`,
 		Example: `  pytasks workflow cancel 01a282cb`,
-		Args:    console.Exactly("ID"),
 	})
 }
 
@@ -351,7 +354,6 @@ func (c *CLI) workflowRemoveCommand() *cobra.Command {
 		Long: `Delete a finished workflow now, with the results, logs and files of all its tasks. Otherwise, the cluster
 deletes it when it is older than --keep-finished, a day by default. A name means the newest workflow with that name.`,
 		Example: `  pytasks workflow rm 01a282cb`,
-		Args:    console.Exactly("ID"),
 	})
 }
 
@@ -359,21 +361,20 @@ deletes it when it is older than --keep-finished, a day by default. A name means
 func (c *CLI) workflowChangeCommand(
 	change func(*client.Client, context.Context, string) (*client.Workflow, error), cmd *cobra.Command,
 ) *cobra.Command {
-	cmd.RunE = c.WithID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withWorkflow(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		w, err := change(api, ctx, id)
 		if err != nil {
 			return err
 		}
 		return c.PrintEither(w.Raw, "%s %s\n", w.ID, w.Status)
 	})
-	return c.CompleteFirst(c.ClientFlags(cmd), completeWorkflows)
 }
 
 func (c *CLI) workflowRerunCommand() *cobra.Command {
 	var which client.Rerun
 	var failed, changed, wait bool
 	script := ""
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use: "rerun ID|NAME", SuggestFor: []string{"retry", "resume"},
 		Short: "Run steps of a finished workflow again",
 		Long: `Run the failed and cancelled steps of a finished workflow again, and all steps that wait for them. The other
@@ -385,7 +386,7 @@ is not installed, pass the file instead: --script nightly.py.`,
   pytasks workflow rerun nightly --script nightly.py the same, with the code that the file has now
   pytasks workflow rerun nightly --from charge       one step, and those after it
   pytasks workflow rerun nightly --changed --wait    the steps whose code has changed`,
-	})
+	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if which.From != "" && (failed || changed) || failed && changed {
 			return console.Usagef("use only one of --from, --failed and --changed")
@@ -399,7 +400,7 @@ is not installed, pass the file instead: --script nightly.py.`,
 	cmd.Flags().BoolVar(&wait, "wait", false, "follow the workflow until it is finished")
 	cmd.Flags().StringVar(&script, "script", "", "send the current code of this Python file first")
 	c.environmentFlag(cmd)
-	cmd.RunE = c.WithID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
+	return c.withWorkflow(cmd, func(ctx context.Context, api *client.Client, id string) error {
 		if script != "" {
 			s, err := readScript(ctx, script, "")
 			if err != nil {
@@ -429,5 +430,4 @@ is not installed, pass the file instead: --script nightly.py.`,
 		}
 		return c.PrintEither(raw, "%s runs again: %s\n", id, strings.Join(steps, ", "))
 	})
-	return c.CompleteFirst(cmd, completeWorkflows)
 }
