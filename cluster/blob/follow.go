@@ -11,6 +11,8 @@ import (
 	"hash/crc32"
 	"os"
 	"sync"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // This file copies a blob while it is still being received or hashed. It has no name yet, so other nodes read it under a
@@ -104,9 +106,7 @@ func (g *growing) await(ctx context.Context, size int64) (*trailer, error) {
 		case isEnded || has >= size:
 			return t, nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, changed) {
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -174,10 +174,7 @@ func (r *Replicator) awaitEarlyCopy(ctx context.Context, d Digest, id string) {
 		isSame := g.trailer != nil && g.trailer.name == d
 		g.mu.Unlock()
 		if isSame && g.copies[id] != nil {
-			select {
-			case <-g.copies[id]:
-			case <-ctx.Done():
-			}
+			loops.Wait(ctx, g.copies[id])
 		}
 	}
 }

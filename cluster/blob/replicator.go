@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/rpc"
 )
 
@@ -134,12 +135,10 @@ func (r *Replicator) fetchOrWait(ctx context.Context, d Digest, size int64, from
 	running, release := r.claim(d, yield)
 	defer release()
 	if running != nil {
-		select {
-		case <-running:
-			return true, nil
-		case <-ctx.Done():
+		if !loops.Wait(ctx, running) {
 			return false, fmt.Errorf("fetch blob %s: %w", d, context.Cause(ctx))
 		}
+		return true, nil
 	}
 	if r.Store.Has(d) { // another transfer has just ended
 		return false, nil

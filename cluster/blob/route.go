@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/rpc"
 )
 
@@ -148,9 +149,7 @@ func (h *hop) read(ctx context.Context, request []byte) ([]byte, error) {
 func (r *Route) watch(h *hop, next ask, first []byte) {
 	for pause := firstProbe; ; pause *= 2 {
 		r.arrived.Store(0)
-		select {
-		case <-time.After(pause):
-		case <-h.skipped.Done():
+		if !loops.Sleep(h.skipped, pause) {
 			return
 		}
 		ctx, cancel := context.WithTimeout(h.skipped, pause/muchFaster)

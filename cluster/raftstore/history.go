@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // maxTerms is how many terms a History reaches back. Only terms that had a leader count.
@@ -196,10 +198,7 @@ func (h *historyState) appended(entries []*raft.Log) {
 			h.own = h.own.with(entry)
 		}
 	}
-	select {
-	case h.grown <- struct{}{}:
-	default:
-	}
+	loops.Notify(h.grown)
 }
 
 // Appended returns a channel that receives a value after entries were stored. It is for one reader.

@@ -50,8 +50,18 @@ func PollPause(start time.Time, most time.Duration) time.Duration {
 	return min(max(time.Since(start)/4, 2*time.Millisecond), most)
 }
 
+// Wait receives from c. It returns false if ctx ends first.
+func Wait[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
 // Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool { return SleepUnless(ctx, d, nil) }
+func Sleep(ctx context.Context, d time.Duration) bool { return Wait(ctx, time.After(d)) }
 
 // SleepUnless is Sleep, but returns early when it can receive from wake.
 func SleepUnless(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {

@@ -194,10 +194,7 @@ func (s *Self) RoleChanged() <-chan struct{} { return s.roleChanged.Wait() }
 // WhileLight waits until this node holds the log, or ctx ends. Loops that look after the log rest here.
 func (s *Self) WhileLight(ctx context.Context) {
 	for changed := s.RoleChanged(); s.IsLight() && ctx.Err() == nil; changed = s.RoleChanged() {
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, changed)
 	}
 }
 

@@ -133,9 +133,7 @@ func (l *Log) Lead(ctx context.Context, fn func(ctx context.Context, term uint64
 		if err := l.leadOnce(ctx, e, fn); err != nil {
 			return err
 		}
-		select {
-		case <-e.over.Done(): // fn may return before its epoch ends, but runs only once per epoch
-		case <-ctx.Done():
+		if !loops.Wait(ctx, e.over.Done()) { // fn may return before its epoch ends, but runs only once per epoch
 			return context.Cause(ctx)
 		}
 	}
@@ -324,9 +322,7 @@ func (l *Log) awaitNextLeader(ctx context.Context) (string, error) {
 		case l.IsLeader():
 			return "", fmt.Errorf("transfer leadership: this node was elected again: %w", wire.ErrNoSuccessor)
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, changed) {
 			return "", fmt.Errorf("transfer leadership: this node stepped down, but the next leader is not known yet: %w",
 				wire.ErrNoLeader)
 		}

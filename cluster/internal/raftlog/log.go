@@ -356,12 +356,10 @@ func (l *Log) ReadIndex(ctx context.Context) (uint64, error) {
 	if r == nil {
 		return 0, wire.ErrClosed
 	}
-	select {
-	case <-r.done:
-		return r.index, r.err
-	case <-ctx.Done():
+	if !loops.Wait(ctx, r.done) {
 		return 0, fmt.Errorf("read index: %w", context.Cause(ctx))
 	}
+	return r.index, r.err
 }
 
 func (l *Log) askReadIndex(ctx context.Context) (uint64, error) {

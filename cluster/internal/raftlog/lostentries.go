@@ -197,9 +197,7 @@ func (l *Log) saveCommitted(ctx context.Context) {
 		if committed < l.Raft.LastIndex() {
 			continue
 		}
-		select {
-		case <-l.Store.Appended():
-		case <-ctx.Done():
+		if !loops.Wait(ctx, l.Store.Appended()) {
 			return
 		}
 	}

@@ -189,13 +189,8 @@ func (l *Log) runSnapshots(ctx context.Context) {
 	ticker := time.NewTicker(l.Cfg.Timing.SnapshotCheck)
 	defer ticker.Stop()
 	wait, pause := 0, snapshotPause // in ticks
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			l.Self.WhileLight(ctx)
-		}
+	for loops.Wait(ctx, ticker.C) {
+		l.Self.WhileLight(ctx)
 		bytes, entries := l.Store.due.bytes.Load(), l.Store.due.entries.Load()
 		maxBytes, maxEntries := snapshotAfter(l.Cfg)
 		due := bytes >= maxBytes || entries >= maxEntries || l.Store.due.needed.Load()

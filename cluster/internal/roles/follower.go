@@ -119,10 +119,7 @@ func (f *Follower) HandleStop(_ context.Context, from string, body []byte) ([]by
 // FollowRole asks the leader for this node's role whenever raft does not show that it holds the log.
 func (f *Follower) FollowRole(ctx context.Context) {
 	if f.Cfg.Levels.Attach > 0 && f.Cfg.Invitation == nil { // a node must not get work before it can deliver it
-		select {
-		case <-f.reach.Checked():
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, f.reach.Checked())
 	}
 	var last *membership.Roster // the answer to the last request; nil if it failed
 	for pause := minSearchPause; ctx.Err() == nil; {
@@ -186,10 +183,8 @@ func (f *Follower) askRoster(ctx context.Context, last *membership.Roster) (*mem
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watching.Go(func() {
-		select {
-		case <-f.doubt: // the connection to a silent leader breaks only after seconds
+		if loops.Wait(ctx, f.doubt) { // the connection to a silent leader breaks only after seconds
 			cancel()
-		case <-ctx.Done():
 		}
 	})
 	return f.callRoster(ctx, last.Leader, last.Version())

@@ -131,9 +131,7 @@ func (t *Transport) link(ctx context.Context, id string) (*rpc.Client, error) {
 		}
 		dialing := slot.dialing
 		t.mu.Unlock()
-		select {
-		case <-dialing:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, dialing) {
 			return nil, fmt.Errorf("%w: %w", wire.ErrUnreachable, context.Cause(ctx))
 		}
 	}
