@@ -26,6 +26,7 @@ import (
 	"pytasks/node/config"
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/loops"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/storage"
@@ -133,11 +134,9 @@ func (n *Node) hosts() []string {
 	machine, _ := os.Hostname() // an empty name is ignored
 	hosts := []string{"localhost", n.cfg.Name, machine}
 	addrs := []string{n.cfg.HTTP, n.cfg.Advertise}
-	select {
-	case <-n.link.ready: // the cluster port may need a certificate before that
+	if loops.IsClosed(n.link.ready) { // the cluster port may need a certificate before that
 		_, advertised := n.cluster.Addrs()
 		addrs = append(addrs, advertised)
-	default:
 	}
 	for _, addr := range addrs {
 		host, _, _ := net.SplitHostPort(addr)

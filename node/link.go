@@ -18,6 +18,7 @@ import (
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/confirmed"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/loops"
 	"pytasks/scheduler"
 )
 
@@ -66,12 +67,10 @@ func (l *link) whenReady(handlers map[string]cluster.Handler) map[string]cluster
 	waiting := make(map[string]cluster.Handler, len(handlers))
 	for method, h := range handlers {
 		waiting[method] = func(ctx context.Context, from string, body []byte) ([]byte, error) {
-			select {
-			case <-l.ready:
-				return h(ctx, from, body)
-			case <-ctx.Done():
+			if !loops.Wait(ctx, l.ready) {
 				return nil, fsm.ErrNoLeader
 			}
+			return h(ctx, from, body)
 		}
 	}
 	return waiting
@@ -225,10 +224,7 @@ func (l *link) CatchUp(ctx context.Context) error {
 		if index, err := l.ReadIndex(ctx); err == nil {
 			return l.state.WaitApplied(ctx, index)
 		}
-		select {
-		case <-changed:
-		case <-time.After(backend.RetryLeader):
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, changed, time.After(backend.RetryLeader)) {
 			return fsm.ErrNoLeader
 		}
 	}
@@ -271,9 +267,7 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 		}
 		l.loads, l.failed, l.cutOff = loads, failed, cutOff
 		l.mu.Unlock()
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, changed) {
 			return nil
 		}
 	}

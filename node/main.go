@@ -185,9 +185,7 @@ func (n *Node) tuneGC(ctx context.Context) {
 	for current := gcPercent; ; {
 		collected := make(chan struct{})
 		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
-		select {
-		case <-collected:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, collected) {
 			return
 		}
 		percent := gcPercent

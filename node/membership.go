@@ -207,10 +207,7 @@ func (m *membership) register(ctx context.Context) error {
 				"start with an empty one")
 		}
 		m.log.Debug("not registered yet", "err", err)
-		select {
-		case <-time.After(heartbeatEvery / 4):
-		case <-changed:
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, time.After(heartbeatEvery/4), changed) {
 			return nil
 		}
 	}

@@ -30,6 +30,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/loops"
 	"pytasks/node/internal/outside"
 	"pytasks/node/internal/pool"
 	"pytasks/node/internal/values"
@@ -536,15 +537,13 @@ func (n *Node) openCluster(ctx context.Context) error {
 // fetchBlobs fetches every blob and folder that the state refers to. The leader may ask for that before the link
 // is connected, so fetchBlobs waits for it.
 func (n *Node) fetchBlobs(ctx context.Context) error {
-	select {
-	case <-n.link.ready:
-		if err := n.state.WaitWhole(ctx); err != nil {
-			return err
-		}
-		return n.blobs.FetchAll(ctx)
-	case <-ctx.Done():
+	if !loops.Wait(ctx, n.link.ready) {
 		return fsm.ErrNoLeader
 	}
+	if err := n.state.WaitWhole(ctx); err != nil {
+		return err
+	}
+	return n.blobs.FetchAll(ctx)
 }
 
 // openBackups creates the saver, which writes snapshots, and with --backup-every their schedule.

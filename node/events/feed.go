@@ -85,24 +85,18 @@ func (f *Feed) Observe(c fsm.Changes) {
 
 // Run wakes the readers when there are new events, until ctx ends.
 func (f *Feed) Run(ctx context.Context) error {
-	for {
-		select {
-		case <-f.applied:
-		case <-ctx.Done():
-			return nil
-		}
+	for loops.Wait(ctx, f.applied) {
 		f.mu.Lock()
 		close(f.changed)
 		f.changed = make(chan struct{})
 		f.mu.Unlock()
 		pause := time.After(gatherTime)
 		f.dispatch()
-		select {
-		case <-pause:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, pause) {
 			return nil
 		}
 	}
+	return nil
 }
 
 // Next returns the events after a position; see httpapi.Events.
@@ -136,10 +130,7 @@ func (f *Feed) await(ctx context.Context, after fsm.EventID) ([]*event.Item, fsm
 		if after = reached; ctx.Err() != nil {
 			return nil, after, nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, changed)
 	}
 }
 

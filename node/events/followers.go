@@ -93,10 +93,7 @@ func (r *follower) next(ctx context.Context) (events []*event.Item, reached fsm.
 			return events, reached, err
 		}
 		if attached {
-			select {
-			case <-r.news:
-			case <-ctx.Done():
-			}
+			loops.Wait(ctx, r.news)
 		}
 	}
 }

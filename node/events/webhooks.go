@@ -128,9 +128,7 @@ func (w *Webhooks) Lead(ctx context.Context, _ uint64) error {
 				w.newSender(record).run(one)
 			})
 		}
-		select {
-		case <-w.wake:
-		case <-ctx.Done():
+		if !loops.Wait(ctx, w.wake) {
 			return nil
 		}
 	}

@@ -232,7 +232,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if log.end(); a.output != nil {
 		a.output.End()
 	}
-	if errors.Is(err, taskpacks.ErrMove) && isClosed(stopping) && !errors.Is(context.Cause(ctx), errTimeout) {
+	if errors.Is(err, taskpacks.ErrMove) && loops.IsClosed(stopping) && !errors.Is(context.Cause(ctx), errTimeout) {
 		return e.handBack(a, code)
 	}
 	if again := a.againOf(ctx, err); again != nil {

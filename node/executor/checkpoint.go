@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -117,7 +118,7 @@ func (e *Executor) loadSaved(ctx context.Context, a *attempt) error {
 func (e *Executor) AnnounceStop() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !isClosed(e.stopping) {
+	if !loops.IsClosed(e.stopping) {
 		close(e.stopping)
 	}
 }
@@ -126,7 +127,7 @@ func (e *Executor) AnnounceStop() {
 func (e *Executor) Resume() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if isClosed(e.stopping) {
+	if loops.IsClosed(e.stopping) {
 		e.stopping = make(chan struct{})
 	}
 }
@@ -141,13 +142,4 @@ func (e *Executor) handBack(a *attempt, code *taskpacks.Func) *fsm.Finish {
 	defer e.mu.Unlock()
 	a.requeue = fsm.ReasonDrain
 	return f
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

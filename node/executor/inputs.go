@@ -20,6 +20,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/fsm/results"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -252,7 +253,7 @@ func (f *attemptFiles) save(content io.Reader, holds bool) (*fsm.Blob, error) {
 // saveEphemeral is save for a file that needs no name by content. An intermediate value that this node does not hold
 // must be durable all the same. It is always hashed, so that the cluster recognises it when it is made again.
 func (f *attemptFiles) saveEphemeral(content io.Reader) (*fsm.Blob, error) {
-	if !f.hasEphemeral || !f.isIntermediate && isClosed(f.stopping) {
+	if !f.hasEphemeral || !f.isIntermediate && loops.IsClosed(f.stopping) {
 		return f.save(struct{ io.Reader }{content}, f.holds) // a copy, because the worker may still change the file
 	}
 	if !f.isIntermediate {

@@ -56,12 +56,10 @@ func (e *Executor) Send(ctx context.Context, r *fsm.OpenRequest) *fsm.OpenReply 
 		return &fsm.OpenReply{Waiting: r.Number == 0}
 	}
 	if r.Number == 0 {
-		select {
-		case <-in.opened:
-			return &fsm.OpenReply{Open: !isClosed(in.closed)}
-		case <-ctx.Done():
+		if !loops.Wait(ctx, in.opened) {
 			return &fsm.OpenReply{Waiting: true}
 		}
+		return &fsm.OpenReply{Open: !loops.IsClosed(in.closed)}
 	}
 	request := &openRequest{r, make(chan []byte), ctx.Done()}
 	for requests := in.requests; ; requests = nil {

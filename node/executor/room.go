@@ -243,10 +243,7 @@ func (e *Executor) wait(ctx context.Context, a *attempt) (resume func(), err err
 		if resumed == nil {
 			return
 		}
-		select {
-		case <-resumed:
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, resumed)
 	}), nil
 }
 

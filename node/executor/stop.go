@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 // drainGrace is how long Drain waits for code that it has told to stop. Processes are killed after
@@ -154,10 +155,8 @@ func (e *Executor) Drain(ctx context.Context) (running []string) {
 	if idle == nil {
 		return nil
 	}
-	select {
-	case <-idle:
+	if loops.Wait(ctx, idle) {
 		return nil
-	case <-ctx.Done():
 	}
 	grace := drainGrace
 	e.mu.Lock()

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/transcript"
@@ -138,10 +139,7 @@ func (l *TaskLog) Read(ctx context.Context, at int64) (part []byte, next int64, 
 		if len(part) > 0 || ended || ctx.Err() != nil {
 			return part, next, ended
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, changed)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/internal/loops"
 )
 
 // This file lets installations outlast their requests. A proxy may end a request long before the
@@ -106,12 +107,10 @@ type outcome struct {
 }
 
 func (o *outcome) await(ctx context.Context) (httpapi.PackView, error) {
-	select {
-	case <-o.done:
-		return o.pack, o.err
-	case <-ctx.Done():
+	if !loops.Wait(ctx, o.done) {
 		return httpapi.PackView{}, ctx.Err()
 	}
+	return o.pack, o.err
 }
 
 // Install installs a pack on the whole cluster; see httpapi.Packs. If this node is downloading from the same

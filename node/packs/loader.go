@@ -158,10 +158,7 @@ func (l *Loader) Run(ctx context.Context) error {
 	for {
 		retry.Reset(l.reconcile(ctx))
 		l.keepWarm()
-		select {
-		case <-l.stateChanged:
-		case <-retry.C:
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, l.stateChanged, retry.C) {
 			return nil
 		}
 	}

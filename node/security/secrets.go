@@ -172,10 +172,7 @@ func (s *Secrets) Run(ctx context.Context) error {
 			s.log.Warn("the secret given to this node has been replaced; run `pytasks secret show` to print the new "+
 				"one, and update the node's secret file", "data_dir", s.cfg.Dir)
 		}
-		select {
-		case <-s.wake:
-		case <-retry:
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, s.wake, retry) {
 			return nil
 		}
 	}

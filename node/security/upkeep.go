@@ -113,10 +113,7 @@ func (u *Upkeep) Lead(ctx context.Context, _ uint64) error {
 			run(i)
 		}
 		firstUser.Wait()
-		select {
-		case <-tick.C:
-		case <-u.wake:
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, tick.C, u.wake) {
 			return nil
 		}
 	}

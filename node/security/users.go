@@ -107,10 +107,7 @@ func (u *Upkeep) Run(ctx context.Context) error {
 			u.log.Warn("cannot save the password of the first user, will retry", "err", err)
 			retry = upkeepEvery
 		}
-		select {
-		case <-u.usersChanged:
-		case <-time.After(retry):
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, u.usersChanged, time.After(retry)) {
 			return nil
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 // Durable is a store whose content the state refers to, so that every voter must have it.
@@ -41,12 +42,7 @@ func (b *Blobs) FetchAll(ctx context.Context) error {
 
 // runRepairs makes a voter fetch what the registered stores lack, until ctx ends.
 func (b *Blobs) runRepairs(ctx context.Context) {
-	for {
-		select {
-		case <-b.repair:
-		case <-ctx.Done():
-			return
-		}
+	for loops.Wait(ctx, b.repair) {
 		if !b.isVoter() {
 			continue
 		}

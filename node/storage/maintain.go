@@ -321,13 +321,7 @@ func (b *Blobs) isLittered(free int64) bool {
 // runSweeps removes freed blobs until ctx ends. It sleeps while there are none.
 func (b *Blobs) runSweeps(ctx context.Context) {
 	b.lastArchives = b.archives()
-	for {
-		select {
-		case <-b.sweep:
-		case <-b.cfg.Disk.short:
-		case <-ctx.Done():
-			return
-		}
+	for loops.WaitEither(ctx, b.sweep, b.cfg.Disk.short) {
 		began := time.Now()
 		if b.sweepOnce(ctx) {
 			loops.Notify(b.sweep)

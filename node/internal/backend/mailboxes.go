@@ -79,11 +79,7 @@ func (m *mailroom) visit(ctx context.Context, v *visitor, runs func(*visitor) bo
 		return nil, rpc.NewError(wire.CodeBusy, "Too many of your requests wait at mailboxes. Try again.")
 	}
 	if isCall || v.Wait {
-		select {
-		case <-v.wake:
-		case <-time.After(mailWait):
-		case <-ctx.Done():
-		}
+		loops.WaitEither(ctx, v.wake, time.After(mailWait))
 	}
 	got := wire.MailboxRequests{Requests: []wire.MailboxRequest{}}
 	for _, call := range m.leave(v, v.Wait && ctx.Err() == nil) {

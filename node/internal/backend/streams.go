@@ -318,12 +318,10 @@ func (t *Tasks) handleWaitAny(ctx context.Context, _ string, body []byte) ([]byt
 		if len(finished) > 0 {
 			return encodeTasks(finished)
 		}
-		select {
-		case <-watch.Ready():
-			ids = watch.ChangedIDs()
-		case <-ctx.Done():
+		if !loops.Wait(ctx, watch.Ready()) {
 			return nil, context.Cause(ctx)
 		}
+		ids = watch.ChangedIDs()
 	}
 }
 

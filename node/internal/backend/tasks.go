@@ -14,6 +14,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/node/internal/confirmed"
+	"pytasks/node/internal/loops"
 	"pytasks/node/storage"
 )
 
@@ -143,10 +144,7 @@ func (t *Tasks) fromLeader(ctx context.Context, method, id string) (*fsm.Task, e
 		if err == nil || errors.Is(err, fsm.ErrNotFound) {
 			return task, err
 		}
-		select {
-		case <-changed:
-		case <-time.After(RetryLeader):
-		case <-ctx.Done():
+		if !loops.WaitEither(ctx, changed, time.After(RetryLeader)) {
 			return nil, fsm.ErrNoLeader
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"pytasks/node/config"
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/invitetext"
+	"pytasks/node/internal/loops"
 )
 
 // maxAddrs limits the addresses in an invitation.
@@ -196,9 +197,7 @@ func (s *Issuer) Redeem(ctx context.Context, body []byte) ([]byte, error) {
 
 // catchUp waits until the state has every committed invitation and credential. An excerpt has none.
 func (s *Issuer) catchUp(ctx context.Context) error {
-	select {
-	case <-s.cfg.Ready:
-	case <-ctx.Done():
+	if !loops.Wait(ctx, s.cfg.Ready) {
 		return fsm.ErrNoLeader
 	}
 	if err := s.cfg.Cluster.CatchUp(ctx); err != nil || !s.cfg.State.IsExcerpt() {

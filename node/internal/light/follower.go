@@ -70,22 +70,14 @@ func (f *Follower) awaitChange(ctx context.Context, leader string, light bool) {
 		if now, _ := f.Cluster.Leader(); now != leader || f.Cluster.IsLight() != light {
 			return
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+		loops.Wait(ctx, changed)
 	}
 }
 
 // hurry asks for an update whenever something on this node waits for a later index.
 func (f *Follower) hurry(ctx context.Context, leader string) {
-	for {
-		select {
-		case <-f.State.Awaited():
-			_, _ = f.Cluster.Call(ctx, leader, methodHurry, nil) // after an error, follow begins a new session
-		case <-ctx.Done():
-			return
-		}
+	for loops.Wait(ctx, f.State.Awaited()) {
+		_, _ = f.Cluster.Call(ctx, leader, methodHurry, nil) // after an error, follow begins a new session
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pytasks/node/config"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -96,14 +97,7 @@ func namelessFile(dir string) (*os.File, error) {
 	return os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
 }
 
-func (p *process) isRunning() bool {
-	select {
-	case <-p.done:
-		return false
-	default:
-		return true
-	}
-}
+func (p *process) isRunning() bool { return !loops.IsClosed(p.done) }
 
 // stop ends the command and its children, unless it has returned.
 func (p *process) stop() {
