@@ -279,13 +279,9 @@ func (a *API) SendStarted(c *rest.Call, id string, state fsm.Status) (any, error
 func (a *API) sendWorkflow(c *rest.Call, w *fsm.WorkflowState, status int, results bool) (any, error) {
 	b := append(c.Buf[:0], `{"id":`...)
 	b = jsonbuf.String(b, fsm.Key(w.Key).String())
-	if w.Name != "" {
-		b = jsonbuf.Text(b, "name", w.Name)
-	}
+	b = jsonbuf.TextField(b, "name", w.Name)
 	b = jsonbuf.Text(b, "status", w.Status.String())
-	if w.Owner != "" {
-		b = jsonbuf.Text(b, "owner", w.Owner)
-	}
+	b = jsonbuf.TextField(b, "owner", w.Owner)
 	b = jsonbuf.Time(append(b, `,"created_at":`...), w.CreatedMs)
 	b = jsonbuf.TimeField(b, "finished_at", w.FinishedMs)
 	b = jsonbuf.Int(append(b, `,"reruns":`...), int64(w.Reruns))
@@ -335,9 +331,7 @@ func (a *API) appendStep(
 		b = jsonbuf.Text(b, "on_failure", "continue")
 	}
 	b = jsonbuf.Text(b, "status", stepStatus(t))
-	if s.Each != nil {
-		b = append(b, `,"each":true`...)
-	}
+	b = jsonbuf.Flag(b, "each", s.Each != nil)
 	if t == nil {
 		return append(jsonbuf.Text(b, "reason", "deleted"), '}'), nil
 	}
@@ -350,9 +344,7 @@ func (a *API) appendStep(
 	}
 	b = jsonbuf.TimeField(b, "started_at", cmp.Or(t.StartedMs, t.AssignedMs))
 	b = jsonbuf.TimeField(b, "finished_at", t.FinishedMs)
-	if t.Reason != "" {
-		b = jsonbuf.Text(b, "reason", t.Reason)
-	}
+	b = jsonbuf.TextField(b, "reason", t.Reason)
 	if t.Error != nil {
 		b = append(tasks.AppendTaskError(b, t.Error), '}')
 	}

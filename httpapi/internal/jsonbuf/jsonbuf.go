@@ -26,6 +26,22 @@ func Text(b []byte, key, s string) []byte {
 	return String(Key(append(b, ','), key), s)
 }
 
+// TextField is Text, but writes nothing for an empty string.
+func TextField(b []byte, key, s string) []byte {
+	if s == "" {
+		return b
+	}
+	return Text(b, key, s)
+}
+
+// Flag writes a comma, the key and true. It writes nothing if the flag is not set.
+func Flag(b []byte, key string, isSet bool) []byte {
+	if !isSet {
+		return b
+	}
+	return append(Key(append(b, ','), key), "true"...)
+}
+
 // Quoted returns s as a JSON string.
 func Quoted(s string) []byte { return String(nil, s) }
 

@@ -70,9 +70,7 @@ func (a *API) list(c *rest.Call) (any, error) {
 		b = e.appendSummary(b, t, show)
 	}
 	b = append(b, ']')
-	if page.Next != "" {
-		b = jsonbuf.Text(b, "next_cursor", page.Next)
-	}
+	b = jsonbuf.TextField(b, "next_cursor", page.Next)
 	return e.sendTasks(http.StatusOK, append(b, '}'))
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
@@ -54,9 +55,7 @@ func (a *API) sendRequest(c *rest.Call) (any, error) {
 		}
 	}
 	b := strconv.AppendBool(append(c.Buf[:0], `{"open":`...), reply.Open)
-	if reply.Waiting {
-		b = append(b, `,"waiting":true`...)
-	}
+	b = jsonbuf.Flag(b, "waiting", reply.Waiting)
 	if json.Valid(reply.Result) { // it may be from an invited node
 		b = append(append(b, `,"result":`...), c.Values(reply.Result, t.Tagged)...)
 	}

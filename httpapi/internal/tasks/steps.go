@@ -33,9 +33,7 @@ func (e *encoder) appendStepOf(b []byte, t *fsm.Task) []byte {
 		return b
 	}
 	b = jsonbuf.Text(b, "workflow", fsm.Key(t.Step.Workflow).String())
-	if name := e.steps.name(t.Step); name != "" {
-		b = jsonbuf.Text(b, "step", name)
-	}
+	b = jsonbuf.TextField(b, "step", e.steps.name(t.Step))
 	if t.Step.Part > 0 {
 		b = jsonbuf.Int(append(b, `,"part":`...), int64(t.Step.Part)-1)
 	}

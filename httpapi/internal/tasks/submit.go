@@ -302,9 +302,7 @@ func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string) (any, 
 	b := append(c.Buf[:0], `{"id":`...)
 	b = jsonbuf.String(b, id)
 	b = jsonbuf.Text(b, "type", taskType)
-	if release := a.releaseOfMeta(taskType); release != "" {
-		b = jsonbuf.Text(b, "release", release)
-	}
+	b = jsonbuf.TextField(b, "release", a.releaseOfMeta(taskType))
 	b = append(b, `,"status":"`...)
 	b = append(b, out.Status.String()...)
 	return c.JSON(status, c.AppendWarnings(append(b, '"', '}'))), nil

@@ -39,9 +39,7 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		if t.Explanation == nil { // the leader did not answer
 			reason = e.tasks.Cluster.WhyNoNode(t.Where, t.Resources.Needs())
 		}
-		if reason != "" {
-			b = jsonbuf.Text(b, "pending_reason", reason)
-		}
+		b = jsonbuf.TextField(b, "pending_reason", reason)
 	} else if awaited := e.tasks.explainAfter(e.Call, t); awaited != nil {
 		b = jsonbuf.Text(b, "pending_reason", awaited.Reason)
 	} else if isHeldUp(t) {
@@ -60,15 +58,9 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = append(b, '}')
 	}
 	b = e.appendContext(b, t)
-	if t.Program {
-		b = append(b, `,"program":true`...)
-	}
-	if t.Open {
-		b = append(b, `,"open":true`...)
-	}
-	if reads := t.Usage.GetReads(); reads != "" {
-		b = jsonbuf.Text(b, "reads", reads)
-	}
+	b = jsonbuf.Flag(b, "program", t.Program)
+	b = jsonbuf.Flag(b, "open", t.Open)
+	b = jsonbuf.TextField(b, "reads", t.Usage.GetReads())
 	if t.Folder != nil {
 		b = jsonbuf.Text(b, "folder", hex.EncodeToString(t.Folder))
 		if changes := changesOf(t); changes != nil {
@@ -196,15 +188,9 @@ func (e *encoder) appendHead(b []byte, t *fsm.Task, args, result bool) []byte {
 
 // appendFields writes the fields that both lists and single tasks show, beginning with a comma.
 func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
-	if t.Release != "" {
-		b = jsonbuf.Text(b, "release", t.Release)
-	}
-	if t.Latest {
-		b = append(b, `,"latest":true`...)
-	}
-	if t.FilesDeleted {
-		b = append(b, `,"files_deleted":true`...)
-	}
+	b = jsonbuf.TextField(b, "release", t.Release)
+	b = jsonbuf.Flag(b, "latest", t.Latest)
+	b = jsonbuf.Flag(b, "files_deleted", t.FilesDeleted)
 	if newer := e.tasks.NewerScript(t); newer != "" && t.Status.Final() {
 		b = jsonbuf.Text(b, "newer_release", newer)
 	}
@@ -213,9 +199,7 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	if t.Attempts() > 0 && t.NodeBoot != nil {
 		b = jsonbuf.Text(b, "node", e.tasks.Tasks.NodeName(t.NodeBoot.Node))
 	}
-	if t.Owner != "" {
-		b = jsonbuf.Text(b, "owner", t.Owner)
-	}
+	b = jsonbuf.TextField(b, "owner", t.Owner)
 	if t.Schedule != nil {
 		b = jsonbuf.Text(b, "schedule", t.Schedule.Name)
 	}
@@ -258,9 +242,7 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 		b = append(b, `,"retry":`...)
 		b = appendRetry(b, t.Retry)
 	}
-	if t.Reason != "" {
-		b = jsonbuf.Text(b, "reason", t.Reason)
-	}
+	b = jsonbuf.TextField(b, "reason", t.Reason)
 	return appendChoices(b, t)
 }
 
@@ -281,9 +263,7 @@ func (e *encoder) appendLinks(b []byte, t *fsm.Task) []byte {
 	if t.Trace != nil {
 		b = jsonbuf.Text(b, "traceparent", t.Trace.Traceparent)
 	}
-	if t.Cancelled && !t.Status.Final() {
-		b = append(b, `,"cancelling":true`...)
-	}
+	b = jsonbuf.Flag(b, "cancelling", t.Cancelled && !t.Status.Final())
 	if t.OnAbort != nil {
 		b = jsonbuf.Text(b, "on_abort", t.OnAbort.Type)
 	}
@@ -299,9 +279,7 @@ func (e *encoder) appendGraph(b []byte, t *fsm.Task) []byte {
 	if g.Readers > 0 {
 		b = jsonbuf.Int(append(b, `,"readers":`...), int64(g.Readers))
 	}
-	if g.Held != nil {
-		b = append(b, `,"held":true`...)
-	}
+	b = jsonbuf.Flag(b, "held", g.Held != nil)
 	if g.FailedInput != "" && seesLinks(e.Call, t) {
 		b = jsonbuf.Text(b, "failed_input", g.FailedInput)
 	}
@@ -332,12 +310,8 @@ func (e *encoder) appendContext(b []byte, t *fsm.Task) []byte {
 		b = jsonbuf.Strings(append(b, `,"inputs":`...), shown)
 		b = jsonbuf.Int(append(b, `,"input_count":`...), int64(len(inputs)))
 	}
-	if state := t.Trace.GetTracestate(); state != "" {
-		b = jsonbuf.Text(b, "tracestate", state)
-	}
-	if baggage := t.Trace.GetBaggage(); baggage != "" {
-		b = jsonbuf.Text(b, "baggage", baggage)
-	}
+	b = jsonbuf.TextField(b, "tracestate", t.Trace.GetTracestate())
+	b = jsonbuf.TextField(b, "baggage", t.Trace.GetBaggage())
 	return b
 }
 

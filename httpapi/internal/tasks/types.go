@@ -85,12 +85,8 @@ func (a *API) appendMeta(b []byte, taskType string) []byte {
 	if !ok || spec == nil {
 		return b
 	}
-	if release != "" {
-		b = jsonbuf.Text(b, "release", release)
-	}
-	if spec.RunsCode {
-		b = append(b, `,"runs_code":true`...)
-	}
+	b = jsonbuf.TextField(b, "release", release)
+	b = jsonbuf.Flag(b, "runs_code", spec.RunsCode)
 	if len(spec.Meta) > 0 {
 		b = append(append(b, `,"meta":`...), spec.Meta...)
 	}
