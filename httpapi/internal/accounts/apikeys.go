@@ -26,7 +26,7 @@ func (a *API) apiKeyRoutes() []rest.Route {
 			Answer: wire.APIKeyList{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeForbidden),
 		},
 		{
-			Method: "POST", Pattern: "/apikeys", Needs: auth.UsersWrite, Handle: a.addAPIKey,
+			Method: "POST", Pattern: "/apikeys", Needs: auth.UsersWrite, Handle: rest.WithBody(a.addAPIKey),
 			ID: "addAPIKey", Summary: "Create an API key",
 			Doc:  "The answer has the key. The cluster stores only its hash.",
 			Body: newAPIKey{}, Answer: wire.APIKey{}, Errors: rest.Codes(changeErrors, "upgrade_needed"),
@@ -39,7 +39,7 @@ func (a *API) apiKeyRoutes() []rest.Route {
 			Answer: wire.RevokedAPIKey{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
 		},
 		{
-			Method: "POST", Pattern: "/apikeys/redeem", Needs: rest.Public, Handle: a.redeemInvitation,
+			Method: "POST", Pattern: "/apikeys/redeem", Needs: rest.Public, Handle: rest.WithBody(a.redeemInvitation),
 			ID: "redeemAPIKey", Summary: "Exchange an invitation for an API key with the same rights, once",
 			Body: wire.RedeemedInvitation{}, Answer: wire.APIKey{}, Errors: rest.Codes(changeErrors, wire.CodeCredentials),
 		},
@@ -83,11 +83,7 @@ type newAPIKey wire.NewAPIKey
 
 // addAPIKey is POST /apikeys. It needs users:write even for the caller's own keys: otherwise, a stolen token
 // could be exchanged for a key that outlasts it.
-func (a *API) addAPIKey(c *rest.Call) (any, error) {
-	var request newAPIKey
-	if err := c.ReadStruct(&request); err != nil {
-		return nil, err
-	}
+func (a *API) addAPIKey(c *rest.Call, request *newAPIKey) (any, error) {
 	ctx, name := c.Context(), cmp.Or(request.User, c.Caller.Sub)
 	u, err := a.Users.Find(ctx, name)
 	if err != nil {
@@ -136,11 +132,7 @@ func invitationHash(keyHash []byte) []byte {
 }
 
 // redeemInvitation is POST /apikeys/redeem. It revokes the invitation first: of several requests, only one can do that.
-func (a *API) redeemInvitation(c *rest.Call) (any, error) {
-	var request wire.RedeemedInvitation
-	if err := c.ReadStruct(&request); err != nil {
-		return nil, err
-	}
+func (a *API) redeemInvitation(c *rest.Call, request *wire.RedeemedInvitation) (any, error) {
 	spent := problem.New(wire.CodeCredentials, "This invitation was already used, was revoked, or has expired. "+
 		"Ask for a new one: `pytasks user invite NAME --again`.")
 	user, hash, ok := auth.ParseAPIKey(request.Key)

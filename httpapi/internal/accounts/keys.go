@@ -64,11 +64,7 @@ func (a *API) secret(c *rest.Call) (any, error) { return a.Secrets.Rotation(c.Co
 type secretChange wire.SecretChange
 
 // rotateSecret is POST /cluster/secret.
-func (a *API) rotateSecret(c *rest.Call) (any, error) {
-	var body secretChange
-	if err := c.ReadStruct(&body); err != nil {
-		return nil, err
-	}
+func (a *API) rotateSecret(c *rest.Call, body *secretChange) (any, error) {
 	ctx := c.Context()
 	if err := a.Secrets.Rotate(c.WithActor(ctx), body.Secret); err != nil {
 		return nil, problem.OfWrite(err)

@@ -83,7 +83,7 @@ func (a *API) Routes() []rest.Route {
 			ID: "listUsers", Summary: "List the users", Answer: wire.UserList{},
 		},
 		{
-			Method: "POST", Pattern: "/users", Needs: auth.UsersWrite, Handle: a.putUser,
+			Method: "POST", Pattern: "/users", Needs: auth.UsersWrite, Handle: rest.WithBody(a.putUser),
 			ID: "putUser", Summary: "Create or change a user",
 			Body: userChange{}, Answer: wire.User{}, Errors: rest.Codes(changeErrors, "name_reserved", "upgrade_needed"),
 		},
@@ -98,8 +98,9 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.Done{}, Errors: changeErrors,
 		},
 		{
-			Method: "POST", Pattern: "/users/:name/password", Needs: rest.AnyToken, Handle: a.changePassword,
-			ID: "changePassword", Summary: "Change a password and revoke the user's older tokens",
+			Method: "POST", Pattern: "/users/:name/password", Needs: rest.AnyToken,
+			Handle: rest.WithBody(a.changePassword),
+			ID:     "changePassword", Summary: "Change a password and revoke the user's older tokens",
 			Doc:  "You can change your own password. For another user's password, you need the `users:write` scope.",
 			Body: passwordChange{}, Answer: wire.Done{}, Errors: rest.Codes(changeErrors, wire.CodeCredentials),
 		},
@@ -115,7 +116,7 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.Rotation{},
 		},
 		{
-			Method: "POST", Pattern: "/cluster/secret", Needs: auth.Admin, Handle: a.rotateSecret,
+			Method: "POST", Pattern: "/cluster/secret", Needs: auth.Admin, Handle: rest.WithBody(a.rotateSecret),
 			ID: "rotateSecret", Summary: "Replace the cluster's secret",
 			Body: secretChange{}, Answer: wire.Rotation{}, Errors: changeErrors,
 		},

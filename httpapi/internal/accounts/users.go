@@ -63,11 +63,7 @@ func noSuchUser(c *rest.Call) error {
 type userChange wire.UserChange
 
 // putUser is POST /users. It creates or changes a user.
-func (a *API) putUser(c *rest.Call) (any, error) {
-	var change userChange
-	if err := c.ReadStruct(&change); err != nil {
-		return nil, err
-	}
+func (a *API) putUser(c *rest.Call, change *userChange) (any, error) {
 	ctx := c.Context()
 	old, err := a.Users.Find(ctx, change.Name)
 	if err != nil {
@@ -204,11 +200,7 @@ type passwordChange wire.PasswordChange
 
 // changePassword is POST /users/:name/password. To change their own password, users must send the
 // old one. To change another user's password, they need the scope users:write.
-func (a *API) changePassword(c *rest.Call) (any, error) {
-	var change passwordChange
-	if err := c.ReadStruct(&change); err != nil {
-		return nil, err
-	}
+func (a *API) changePassword(c *rest.Call, change *passwordChange) (any, error) {
 	name := c.Param("name")
 	own := name == c.Caller.Sub
 	switch {

@@ -45,7 +45,7 @@ func (a *API) invitationRoutes() []rest.Route {
 			ID: "listInvitations", Summary: "List the invitations", Answer: wire.InvitationList{},
 		},
 		{
-			Method: "POST", Pattern: "/invitations", Needs: auth.Admin, Handle: a.invite,
+			Method: "POST", Pattern: "/invitations", Needs: auth.Admin, Handle: rest.WithBody(a.invite),
 			ID: "addInvitation", Summary: "Create an invitation, with which machines join the cluster",
 			Doc: "The answer has the invitation. The cluster stores only the hash of its secret. " +
 				"It ends with the API key of this request, if there is one.",
@@ -96,11 +96,7 @@ func (a *API) invitations(c *rest.Call) (any, error) {
 type newInvitation wire.NewInvitation
 
 // invite is POST /invitations.
-func (a *API) invite(c *rest.Call) (any, error) {
-	var request newInvitation
-	if err := c.ReadStruct(&request); err != nil {
-		return nil, err
-	}
+func (a *API) invite(c *rest.Call, request *newInvitation) (any, error) {
 	inviter, ok := a.Cluster.(Inviter)
 	if !ok {
 		return nil, problem.New(wire.CodeConflict, "This cluster makes no invitations.")

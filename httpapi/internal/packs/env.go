@@ -58,11 +58,7 @@ func (e *envChange) check() error {
 }
 
 // setEnv is POST /env.
-func (a *API) setEnv(c *rest.Call) (any, error) {
-	var change envChange
-	if err := c.ReadStruct(&change); err != nil {
-		return nil, err
-	}
+func (a *API) setEnv(c *rest.Call, change *envChange) (any, error) {
 	if err := change.check(); err != nil {
 		return nil, problem.New(wire.CodeInvalid, err.Error())
 	}

@@ -83,7 +83,7 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.EnvList{},
 		},
 		{
-			Method: "POST", Pattern: "/env", Needs: auth.PacksWrite, Handle: a.setEnv,
+			Method: "POST", Pattern: "/env", Needs: auth.PacksWrite, Handle: rest.WithBody(a.setEnv),
 			ID: "setEnv", Summary: "Set an environment variable for the tasks of a pack that declare it",
 			Body: envChange{}, Answer: wire.Done{},
 			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, "upgrade_needed"),

@@ -200,6 +200,17 @@ func (c *Call) ReadStruct(v any) error {
 	return nil
 }
 
+// WithBody returns a handler that reads the body with ReadStruct, and passes it to handle.
+func WithBody[T any](handle func(*Call, *T) (any, error)) func(*Call) (any, error) {
+	return func(c *Call) (any, error) {
+		body := new(T)
+		if err := c.ReadStruct(body); err != nil {
+			return nil, err
+		}
+		return handle(c, body)
+	}
+}
+
 // checkFields checks that object contains only known fields, each of them once.
 func checkFields(object []byte, known []string) error {
 	if object[0] != '{' {

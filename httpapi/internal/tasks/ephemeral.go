@@ -67,11 +67,7 @@ func (a *API) open(ctx context.Context, b *fsm.Blob, h http.Header) (io.ReadSeek
 }
 
 // keepFiles is POST /files/keep. Repeating it is safe.
-func (a *API) keepFiles(c *rest.Call) (any, error) {
-	var body wire.FilesToKeep
-	if err := c.ReadStruct(&body); err != nil {
-		return nil, err
-	}
+func (a *API) keepFiles(c *rest.Call, body *wire.FilesToKeep) (any, error) {
 	if len(body.Files) == 0 || len(body.Files) > fsm.MaxFiles {
 		return nil, problem.Newf(wire.CodeBadRequest, "Name 1 to %d files.", fsm.MaxFiles)
 	}

@@ -69,12 +69,8 @@ func (a *API) limits(c *rest.Call) (any, error) {
 }
 
 // setLimit is PUT /limits/:type.
-func (a *API) setLimit(c *rest.Call) (any, error) {
+func (a *API) setLimit(c *rest.Call, change *admit.LimitChange) (any, error) {
 	taskType := c.Param("type")
-	var change admit.LimitChange
-	if err := c.ReadStruct(&change); err != nil {
-		return nil, err
-	}
 	put, faults := change.Command(taskType)
 	switch {
 	case auth.CheckAllowed([]string{taskType}) != nil:

@@ -197,14 +197,15 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed"),
 		},
 		{
-			Method: "POST", Pattern: "/files/read", Needs: rest.TokenOrSubmit, Handle: a.readBatch, Reads: true,
+			Method: "POST", Pattern: "/files/read", Needs: rest.TokenOrSubmit, Handle: rest.WithBody(a.readBatch),
 			ID: "getFiles", Summary: "Download up to 256 files with 16 MiB in one request",
 			Doc: "The answer has each file after its size, a big-endian number of 8 bytes. The size is -1 for a file that " +
 				"does not fit, or for which `GET /files/{sha256}` has an error.",
-			Body: wire.FilesToRead{}, Answer: rest.AnyFile, Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors),
+			Body: wire.FilesToRead{}, Answer: rest.AnyFile, Reads: true,
+			Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors),
 		},
 		{
-			Method: "POST", Pattern: "/files/keep", Needs: rest.TokenOrSubmit, Handle: a.keepFiles,
+			Method: "POST", Pattern: "/files/keep", Needs: rest.TokenOrSubmit, Handle: rest.WithBody(a.keepFiles),
 			ID: "keepFiles", Summary: "Copy ephemeral values to a majority of the nodes",
 			Doc: "An upload with the type `" + taskpacks.EphemeralType + "` has one copy until then. Other files are on " +
 				"a majority already.",
@@ -280,7 +281,7 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.LimitList{},
 		},
 		{
-			Method: "PUT", Pattern: "/limits/:type", Needs: auth.NodesWrite, Handle: a.setLimit,
+			Method: "PUT", Pattern: "/limits/:type", Needs: auth.NodesWrite, Handle: rest.WithBody(a.setLimit),
 			ID: "setLimit", Summary: "Limit how many tasks of a type run at once or start in a period, or pause the type",
 			Body: wire.LimitChange{}, Answer: wire.Done{},
 			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, "upgrade_needed"),

@@ -96,11 +96,7 @@ func (a *API) uploadBatch(c *rest.Call) (any, error) {
 }
 
 // readBatch is POST /files/read. It leaves out what it cannot send, because GET /files/:sha256 says why.
-func (a *API) readBatch(c *rest.Call) (any, error) {
-	var body wire.FilesToRead
-	if err := c.ReadStruct(&body); err != nil {
-		return nil, err
-	}
+func (a *API) readBatch(c *rest.Call, body *wire.FilesToRead) (any, error) {
 	if len(body.Files) == 0 || len(body.Files) > maxBatchFiles {
 		return nil, problem.Newf(wire.CodeBadRequest, "Ask for 1 to %d files.", maxBatchFiles)
 	}
