@@ -10,8 +10,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
-
-	"pytasks/fsm/internal/subject/packs"
 )
 
 // TestLinkedTasks applies random commands for tasks with After, OnAbort, Latest and Again. After each entry, it
@@ -202,7 +200,7 @@ func (l *linked) checkIndex(s *State) {
 		switch {
 		case p.pack != PackKey(t.Type, t.Release) || p.wants != t.Where || uint32(p.priority) != t.Priority:
 			l.rt.Fatalf("%v is at %+v", t, p)
-		case t.Release != "" && packs.FindRelease(s.Pack("p"), t.Release) == nil:
+		case t.Release != "" && s.Pack("p").FindRelease(t.Release) == nil:
 			l.rt.Fatalf("the release of %v is not installed", t)
 		case l.isOpen(t) && (!waits || p.due != neverDue), !l.isOpen(t) && p.due != dueAt(t):
 			l.rt.Fatalf("%v is due at %d; open: %v", t, p.due, l.isOpen(t))

@@ -229,12 +229,13 @@ func TestScriptsOfOthersStay(t *testing.T) {
 	for i := range packs.KeptScripts + 5 {
 		m.ok(by("bob", script("p", fmt.Sprint(i))))
 	}
-	if p := m.Pack("p"); m.Pack("q") == nil || packs.FindRelease(p, "failed") == nil || packs.FindRelease(p, "5") != nil || packs.FindRelease(p, "6") == nil {
+	if p := m.Pack("p"); m.Pack("q") == nil || p.FindRelease("failed") == nil ||
+		p.FindRelease("5") != nil || p.FindRelease("6") == nil {
 		t.Errorf("ann has %v, and bob has run %v; want her script, and his from 6 on with the failed one",
 			m.Pack("q"), p.LatestRuns("bob"))
 	}
 	m.ok(taskDelete(k(1).String()), by("bob", script("p", "one more")))
-	if packs.FindRelease(m.Pack("p"), "failed") != nil {
+	if m.Pack("p").FindRelease("failed") != nil {
 		t.Error("the script of a deleted task is still kept")
 	}
 }

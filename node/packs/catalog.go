@@ -104,7 +104,7 @@ func (c *Catalog) Update(nodes []*fsm.Node, packs []*fsm.Pack) {
 		compiled[taskpacks.PackOf(name)] = true
 	}
 	for _, p := range packs {
-		if taskpacks.IsScript(p.Current) && !compiled[p.Name] && !findRelease(p, p.Current).GetUnlisted() {
+		if taskpacks.IsScript(p.Current) && !compiled[p.Name] && !p.FindRelease(p.Current).GetUnlisted() {
 			addCurrent(p)
 		}
 	}
@@ -132,16 +132,6 @@ func (c *Catalog) Installed() uint64 { return c.installed.Load() }
 func (c *Catalog) Spec(name string) (*taskpacks.Spec, string, bool) {
 	t, ok := taskpacks.Find(*c.types.Load(), name)
 	return t.spec.For(name), t.release, ok
-}
-
-// findRelease returns a release of a pack, or nil. p may be nil.
-func findRelease(p *fsm.Pack, id string) *fsm.PackRelease {
-	for _, r := range p.GetReleases() {
-		if r.Release == id {
-			return r
-		}
-	}
-	return nil
 }
 
 // updateReleases lists the installed releases. It keeps what it has already read, because a log entry
@@ -213,7 +203,7 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 	if c.Records != nil {
 		p = c.Records.Pack(taskpacks.PackOf(name))
 	}
-	given := findRelease(p, release)
+	given := p.FindRelease(release)
 	if spec, _ := c.SpecIn(name, release); given.GetUnlisted() || spec != nil && spec.RunsCode {
 		// Such a call was made for exactly this code, and another script may lack its function.
 		return ""
@@ -234,7 +224,7 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 		if version == release {
 			break
 		}
-		r := findRelease(p, version)
+		r := p.FindRelease(version)
 		if spec, _ := c.SpecIn(name, version); spec != nil && r != nil && !r.Removing && !r.Unlisted {
 			return version
 		}

@@ -122,7 +122,7 @@ func (i *Installer) List() []httpapi.PackView { return views(i.loader.cfg.State,
 func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) {
 	state := i.loader.cfg.State
 	p := state.Pack(name)
-	if findRelease(p, release) == nil {
+	if p.FindRelease(release) == nil {
 		return httpapi.PackView{}, false
 	}
 	return installedView(state, p, release, packsOfNodes(state, i.loader.log), i.loader.log), true
@@ -130,7 +130,7 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 
 // OpenArchive opens the archive of a release. The error is fsm.ErrNotFound if it is not installed.
 func (i *Installer) OpenArchive(ctx context.Context, name, release string) (io.ReadSeekCloser, error) {
-	if r := findRelease(i.loader.cfg.State.Pack(name), release); r != nil {
+	if r := i.loader.cfg.State.Pack(name).FindRelease(release); r != nil {
 		return i.loader.cfg.Blobs.Open(ctx, blob.Digest(r.Digest), r.Size)
 	}
 	return nil, fsm.ErrNotFound

@@ -25,11 +25,9 @@ const (
 // Want makes the node prepare a script, given as an fsm.PackKey, if the state lists it. It does not block.
 func (l *Loader) Want(key string) {
 	pack, id, _ := strings.Cut(key, "@")
-	for _, p := range l.cfg.State.Pack(pack).GetReleases() {
-		if p.Release == id && len(p.Digest) == len(blob.Digest{}) && !l.isWanted(pack, p) {
-			l.add(pack, id, blob.Digest(p.Digest), p.Size, p.Parts)
-			l.Observe()
-		}
+	if p := l.cfg.State.Pack(pack).FindRelease(id); len(p.GetDigest()) == len(blob.Digest{}) && !l.isWanted(pack, p) {
+		l.add(pack, id, blob.Digest(p.Digest), p.Size, p.Parts)
+		l.Observe()
 	}
 }
 

@@ -285,7 +285,7 @@ func (l *Loader) isNeeded(r *release) bool { return r.installs > 0 || l.listed(r
 
 // listed returns the record of a release in the state, or nil.
 func (l *Loader) listed(r *release) *fsm.PackRelease {
-	return findRelease(l.cfg.State.Pack(r.pack), r.id)
+	return l.cfg.State.Pack(r.pack).FindRelease(r.id)
 }
 
 // describe returns the description of a release for the log.

@@ -111,6 +111,16 @@ func (u *User) HadEpoch(epoch uint64) bool {
 // FromTask reports whether a running task has sent the request.
 func (a *Actor) FromTask() bool { return strings.HasPrefix(a.GetAddr(), "task ") }
 
+// FindRelease returns a release of a pack, nil if it is not installed. A nil pack has none.
+func (p *Pack) FindRelease(release string) *PackRelease {
+	for _, r := range p.GetReleases() {
+		if r.Release == release {
+			return r
+		}
+	}
+	return nil
+}
+
 // LatestRuns returns the versions of scripts that a user has run, the latest first.
 func (p *Pack) LatestRuns(user string) (releases []string) {
 	for _, run := range slices.Backward(p.GetRuns()) {

@@ -283,10 +283,8 @@ func (p *Planner) OfPacks() []*fsm.SchedulePut {
 		}
 		put := &fsm.SchedulePut{Name: name, Plan: newPlan(times)}
 		put.Plan.Task, put.Plan.Pack = task, taskpacks.PackOf(spec.Name)
-		for _, r := range p.Pack(put.Plan.Pack).GetReleases() {
-			if r.Release == release && len(r.Users) > 0 {
-				put.Owner = r.Users[0]
-			}
+		if users := p.Pack(put.Plan.Pack).FindRelease(release).GetUsers(); len(users) > 0 {
+			put.Owner = users[0]
 		}
 		puts, taken[name] = append(puts, put), true
 	}

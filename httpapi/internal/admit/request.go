@@ -264,9 +264,8 @@ func (s *Submitter) ownScript(name string) []byte {
 	}
 	p := s.rules.State.Pack(taskpacks.PackOf(name))
 	hasSent := func(release string) bool { // and not only called it
-		return slices.ContainsFunc(p.Releases, func(r *fsm.PackRelease) bool {
-			return r.Release == release && len(r.Users) > 0 && r.Users[0] == s.Caller.Sub
-		})
+		users := p.FindRelease(release).GetUsers()
+		return len(users) > 0 && users[0] == s.Caller.Sub
 	}
 	if !taskpacks.IsScript(p.GetCurrent()) || hasSent(p.Current) {
 		return nil

@@ -311,12 +311,7 @@ func (r *Rules) kindOf(spec *taskpacks.Spec, release string) string {
 	if release == "" || r.State == nil {
 		return ""
 	}
-	for _, installed := range r.State.Pack(fsm.PackOf(spec.Name)).GetReleases() {
-		if installed.Release == release {
-			return installed.Kind
-		}
-	}
-	return ""
+	return r.State.Pack(fsm.PackOf(spec.Name)).FindRelease(release).GetKind()
 }
 
 // exceeds reports whether a value is larger than a limit, which applies to its plain view.

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/jsonbuf"
@@ -125,9 +124,7 @@ func (a *API) pack(c *rest.Call) (any, error) {
 
 // hasRun reports whether a user has sent a script, or queued tasks for it.
 func (a *API) hasRun(user, pack, release string) bool {
-	return slices.ContainsFunc(a.Planner.Pack(pack).GetReleases(), func(r *fsm.PackRelease) bool {
-		return r.Release == release && slices.Contains(r.Users, user)
-	})
+	return slices.Contains(a.Planner.Pack(pack).FindRelease(release).GetUsers(), user)
 }
 
 // archive is GET /packs/:name/releases/:release/archive. It needs the scope packs:write, because code may contain

@@ -61,10 +61,8 @@ func (g *Guard) releasesFor(n *guest, work []*fsm.Line) map[string]*fsm.PackRele
 	releases := map[string]*fsm.PackRelease{}
 	add := func(key string) {
 		pack, release, _ := strings.Cut(key, "@")
-		for _, r := range g.state.Pack(pack).GetReleases() {
-			if r.Release == release {
-				releases[key] = r
-			}
+		if r := g.state.Pack(pack).FindRelease(release); r != nil {
+			releases[key] = r
 		}
 	}
 	for key := range n.releases {

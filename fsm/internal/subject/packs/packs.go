@@ -65,16 +65,6 @@ const (
 	MaxParts = 2000
 )
 
-// FindRelease returns a release of a pack, nil if it is not installed. A nil pack has none.
-func FindRelease(p *record.Pack, release string) *record.PackRelease {
-	for _, r := range p.GetReleases() {
-		if r.Release == release {
-			return r
-		}
-	}
-	return nil
-}
-
 // clonePack returns a copy of a pack's record to change. The releases in it must be replaced, never
 // changed.
 func clonePack(p *record.Pack) *record.Pack {
@@ -110,13 +100,13 @@ func takesTasks(r *record.PackRelease) bool { return r != nil && !r.Removing }
 // chooseCurrent makes sure that Current and Previous accept tasks. If the current release does not,
 // the newest one that does replaces it. A script replaces it only if there is nothing else.
 func chooseCurrent(p *record.Pack) {
-	if !takesTasks(FindRelease(p, p.Previous)) {
+	if !takesTasks(p.FindRelease(p.Previous)) {
 		p.Previous = ""
 	}
-	if !takesTasks(FindRelease(p, p.Current)) {
+	if !takesTasks(p.FindRelease(p.Current)) {
 		p.Current = ""
 		for _, r := range p.Releases {
-			if takesTasks(r) && rank(r) >= rank(FindRelease(p, p.Current)) {
+			if takesTasks(r) && rank(r) >= rank(p.FindRelease(p.Current)) {
 				p.Current = r.Release
 			}
 		}
@@ -157,7 +147,7 @@ func (s *Subject) dropReleases(p *record.Pack, gone func(*record.PackRelease) bo
 // scriptUsed and scriptRun. c is the command that queues the task.
 func (s *Subject) Admit(in subject.Input, c *record.Command, pack string, n *record.NewTask) bool {
 	p := s.Pack(pack)
-	r := FindRelease(p, n.Release)
+	r := p.FindRelease(n.Release)
 	if takesTasks(r) && r.Script {
 		s.scriptUsed(in, p, r)
 		if in.Level >= record.Level3 && choosesCode(c) && !isRetry(n) {
@@ -187,7 +177,7 @@ func (s *Subject) put(in subject.Input, c *record.PackPut) record.Code {
 		p = &record.Pack{Name: strings.Clone(c.Name)}
 	}
 	p = clonePack(p)
-	r := FindRelease(p, c.Release)
+	r := p.FindRelease(c.Release)
 	switch {
 	case p.Removing || r.GetRemoving():
 		return record.Code_PACK_BUSY
@@ -240,11 +230,11 @@ func (s *Subject) put(in subject.Input, c *record.PackPut) record.Code {
 // Use makes another release the current one.
 func (s *Subject) Use(in subject.Input, c *record.PackUse) *record.Outcome {
 	p := s.Pack(c.Name)
-	r := FindRelease(p, c.Release)
+	r := p.FindRelease(c.Release)
 	if !takesTasks(r) {
 		return &record.Outcome{Code: record.Code_NOT_FOUND}
 	}
-	if others := p.OtherOwners(in.Actor, FindRelease(p, p.Current)); len(others) > 0 && r.Release != p.Current {
+	if others := p.OtherOwners(in.Actor, p.FindRelease(p.Current)); len(others) > 0 && r.Release != p.Current {
 		return record.Refuse(others, "The current release of "+p.Name+" belongs to",
 			"To run another one, name it in the option release of your tasks.")
 	}
@@ -324,7 +314,7 @@ func (s *Subject) chooseToRemove(
 
 // releaseToFollow returns the current release, unless it is a script: that may be the code of another user.
 func releaseToFollow(p *record.Pack) string {
-	if r := FindRelease(p, p.GetCurrent()); takesTasks(r) && !r.Script {
+	if r := p.FindRelease(p.GetCurrent()); takesTasks(r) && !r.Script {
 		return r.Release
 	}
 	return ""
@@ -335,7 +325,7 @@ func (s *Subject) ReleaseToFollow(pack string) string { return releaseToFollow(s
 
 // Accepts reports whether a release is installed and takes new tasks.
 func (s *Subject) Accepts(pack, release string) bool {
-	return takesTasks(FindRelease(s.Pack(pack), release))
+	return takesTasks(s.Pack(pack).FindRelease(release))
 }
 
 // MaxChanges limits the packs whose last change a node remembers.
@@ -405,7 +395,7 @@ func (s *Subject) putScript(in subject.Input, p *record.Pack, r *record.PackRele
 	if len(needed) >= MaxScripts && (in.Level < record.Level3 || !hasShare(needed, in.Actor.GetUser())) {
 		return record.Code_PACK_BUSY
 	}
-	if rank(r) >= rank(FindRelease(p, p.Current)) {
+	if rank(r) >= rank(p.FindRelease(p.Current)) {
 		setCurrent(p, r.Release)
 	}
 	if in.Level >= record.Level3 {
