@@ -219,15 +219,7 @@ func (m *storeMark) markDamaged() error { return m.write([]byte(damageMark)) }
 // write replaces the mark and waits for the disk: the mark must be on disk before any write to the
 // store that depends on it.
 func (m *storeMark) write(mark []byte) error {
-	tmp := m.path + ".new"
-	err := disk.WriteSynced(tmp, mark)
-	if err == nil {
-		err = os.Rename(tmp, m.path)
-	}
-	if err == nil {
-		err = disk.SyncDir(filepath.Dir(m.path))
-	}
-	if err != nil {
+	if err := disk.Replace(m.path, mark, nil); err != nil {
 		return fmt.Errorf("write state mark: %w", err)
 	}
 	return nil

@@ -177,7 +177,8 @@ func (d *Dir) read() error {
 func (d *Dir) write() error {
 	text, err := json.Marshal(d.identity)
 	if err == nil {
-		err = writeDurably(filepath.Join(d.Path, IdentityFile), append(text, '\n'), d.fault)
+		failpoint := func() error { return d.fault.At("node.identity.middle") }
+		err = disk.Replace(filepath.Join(d.Path, IdentityFile), append(text, '\n'), failpoint)
 	}
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
@@ -187,21 +188,7 @@ func (d *Dir) write() error {
 
 // WriteDurably replaces a file atomically: after a crash, it has either the old or the new
 // contents.
-func WriteDurably(file string, text []byte) error { return writeDurably(file, text, nil) }
-
-func writeDurably(file string, text []byte, fault fsm.Fault) error {
-	tmp := file + ".new"
-	if err := disk.WriteSynced(tmp, text); err != nil {
-		return err
-	}
-	if err := fault.At("node.identity.middle"); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, file); err != nil {
-		return err
-	}
-	return SyncDir(filepath.Dir(file))
-}
+func WriteDurably(file string, text []byte) error { return disk.Replace(file, text, nil) }
 
 // Sub returns the path of a subdirectory, without links. It creates the subdirectory if it does not exist.
 func (d *Dir) Sub(name string) (string, error) { return makeFolder(filepath.Join(d.Path, name)) }

@@ -74,15 +74,6 @@ func SaveJSON(cfg *settings.Config, name string, v any) error {
 	if err != nil {
 		return err
 	}
-	tmp := filepath.Join(cfg.Dir, name+".tmp")
-	if err := disk.WriteSynced(tmp, append(raw, '\n')); err != nil {
-		return fmt.Errorf("write %s: %w", tmp, err)
-	}
-	if err := cfg.Fault.At("cluster.save.middle"); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, filepath.Join(cfg.Dir, name)); err != nil {
-		return err
-	}
-	return disk.SyncDir(cfg.Dir)
+	failpoint := func() error { return cfg.Fault.At("cluster.save.middle") }
+	return disk.Replace(filepath.Join(cfg.Dir, name), append(raw, '\n'), failpoint)
 }
