@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"pytasks/taskpacks/rawjson"
 )
 
 // Float is a float64 that stays a float in JSON. It writes 5 as 5.0, while encoding/json writes 5,
@@ -92,17 +94,11 @@ func encodePlain(out any) ([]byte, error) {
 // encodeAny takes a pointer, so that encoding/json finds methods with pointer receivers, such as
 // those of big.Int.
 func encodeAny(out any) ([]byte, error) {
-	var buf bytes.Buffer
-	enc := json.NewEncoder(&buf)
-	enc.SetEscapeHTML(false)
-	err := enc.Encode(out)
+	text, err := rawjson.Append(nil, out)
 	if unsupported, ok := errors.AsType[*json.UnsupportedValueError](err); ok && unsupported.Value.CanFloat() {
 		err = fmt.Errorf("a float in it is %s; use the type taskpacks.Float, which writes null", unsupported.Str)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), nil
+	return text, err
 }
 
 // Returns sets the type of the result that callers see, in the format of ParseType. Define finds it

@@ -79,11 +79,7 @@ func appendValue(b []byte, v any) (_ []byte, err error) {
 			return append(append(append(b, '"'), v...), '"'), nil
 		}
 	}
-	text := bytes.NewBuffer(b)
-	enc := json.NewEncoder(text)
-	enc.SetEscapeHTML(false)
-	err = enc.Encode(v)
-	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+	return rawjson.Append(b, v)
 }
 
 // isPlain reports whether a string needs no escapes in JSON. Most do not, and encoding/json is

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/ids"
+	"pytasks/taskpacks/rawjson"
 )
 
 // Event is one change of a task or a workflow, as the API shows it. Its fields have the same names
@@ -42,13 +42,7 @@ type Ticket struct {
 }
 
 // Encode returns the event as JSON on one line.
-func (v *Event) Encode() ([]byte, error) {
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-	err := enc.Encode(v)
-	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
-}
+func (v *Event) Encode() ([]byte, error) { return rawjson.Append(nil, v) }
 
 // Failure is the error of a failed task or attempt.
 type Failure struct {

@@ -81,13 +81,19 @@ func Text(value []byte) (text []byte, ok bool) {
 	return []byte(decoded), err == nil
 }
 
+// Append appends the JSON of v to dst. Unlike json.Marshal, it does not escape <, > and &.
+func Append(dst []byte, v any) ([]byte, error) {
+	text := bytes.NewBuffer(dst)
+	enc := json.NewEncoder(text)
+	enc.SetEscapeHTML(false)
+	err := enc.Encode(v)
+	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+}
+
 // Quote returns text as a JSON string. Unlike json.Marshal, it does not escape <, > and &.
 func Quote(text string) json.RawMessage {
-	var quoted bytes.Buffer
-	enc := json.NewEncoder(&quoted)
-	enc.SetEscapeHTML(false)
-	_ = enc.Encode(text) // cannot fail for a string
-	return bytes.TrimSuffix(quoted.Bytes(), []byte("\n"))
+	quoted, _ := Append(nil, text) // cannot fail for a string
+	return quoted
 }
 
 // PythonType returns the name of the type that a JSON value has in Python, such as "int" or

@@ -1,7 +1,6 @@
 package rest
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -389,11 +388,9 @@ func (c *Call) Refuse(err error) {
 		c.retryAfter(1)
 	}
 	body.RequestID = c.RequestID()
-	var text bytes.Buffer
-	enc := json.NewEncoder(&text)
-	enc.SetEscapeHTML(false) // messages have parts such as <id>
-	_ = enc.Encode(body)     // cannot fail for these types
-	c.send(&reply{a.Status, TypeJSON, text.Bytes()})
+	// Not json.Marshal, because messages have parts such as <id>.
+	text, _ := rawjson.Append(nil, body) // cannot fail for these types
+	c.send(&reply{a.Status, TypeJSON, append(text, '\n')})
 }
 
 // explainError returns the code and the message for a problem that has an error of this node.
