@@ -95,28 +95,23 @@ func writeFunc(out *strings.Builder, pkg string, f *ast.FuncDecl) {
 
 // writeCopy writes the function that copies a record. An assignment would also copy protobuf's own state.
 func writeCopy(out *strings.Builder, s *ast.TypeSpec) {
+	body, line, end := "return &%[1]s{\n", "%s: r.%[1]s,\n", "}\n}\n"
+	if s.Name.Name == "Task" { // the applier allocates tasks in blocks
+		body = "return CopyTaskTo(new(Task), r)\n}\n\n" +
+			"// CopyTaskTo is CopyTask with the memory of to.\nfunc CopyTaskTo(to, r *Task) *Task {\n"
+		line, end = "to.%s = r.%[1]s\n", "return to\n}\n"
+	}
 	fmt.Fprintf(out, `
 // Copy%s returns a copy of r to change. Both share their slices and messages, so a change must
 // replace these, never write into them.
 func Copy%[1]s(r *%[1]s) *%[1]s {
-	return &%[1]s{
-`, s.Name)
+`+body, s.Name)
 	for _, field := range s.Type.(*ast.StructType).Fields.List {
 		if name := field.Names[0]; name.IsExported() {
-			fmt.Fprintf(out, "%s: r.%[1]s,\n", name)
+			fmt.Fprintf(out, line, name)
 		}
 	}
-	out.WriteString("}\n}\n")
-	if s.Name.Name != "Task" {
-		return
-	}
-	out.WriteString("\n// CopyTaskTo is CopyTask with the memory of to.\nfunc CopyTaskTo(to, r *Task) *Task {\n")
-	for _, field := range s.Type.(*ast.StructType).Fields.List {
-		if name := field.Names[0]; name.IsExported() {
-			fmt.Fprintf(out, "to.%s = r.%[1]s\n", name)
-		}
-	}
-	out.WriteString("return to\n}\n")
+	out.WriteString(end)
 }
 
 func comment(text string) (out string) {
