@@ -170,8 +170,7 @@ func (t *term) run(ctx context.Context) error {
 		t.suspect(n.Id) // the node may have died while there was no leader
 	}
 	t.wg.Go(func() { _ = t.workflows.Run(ctx) })
-	upkeep := time.NewTicker(upkeepEvery)
-	defer upkeep.Stop()
+	upkeep := time.Tick(upkeepEvery)
 	due := time.NewTimer(clockReportWait) // the first entry can be built by then
 	defer due.Stop()
 	for {
@@ -180,7 +179,7 @@ func (t *term) run(ctx context.Context) error {
 			return context.Cause(ctx)
 		case <-t.wake:
 		case <-due.C:
-		case <-upkeep.C:
+		case <-upkeep:
 			t.upkeep(ctx)
 		}
 		t.startPackUpdate(ctx)

@@ -60,14 +60,13 @@ func NewIssuer(cfg IssuerConfig, transport http.RoundTripper, log *slog.Logger) 
 
 // Run keeps the keys up to date until ctx ends. While the issuer is down, the known keys stay.
 func (i *Issuer) Run(ctx context.Context) {
-	tick := time.NewTicker(refreshEvery)
-	defer tick.Stop()
+	tick := time.Tick(refreshEvery)
 	for {
 		var done chan struct{}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		case done = <-i.asked:
 		}
 		keys, err := i.fetchKeys(ctx)

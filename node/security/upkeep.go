@@ -86,8 +86,7 @@ func (u *Upkeep) Observe(c fsm.Changes) {
 
 // Lead does the upkeep until ctx ends. It runs while this node leads.
 func (u *Upkeep) Lead(ctx context.Context, _ uint64) error {
-	tick := time.NewTicker(upkeepEvery)
-	defer tick.Stop()
+	tick := time.Tick(upkeepEvery)
 	steps := []func(context.Context) error{
 		u.createFirstUser, u.updateAuthority, u.updateKeys, u.updateEnv, u.updateWebhooks, u.advanceRotation,
 	}
@@ -113,7 +112,7 @@ func (u *Upkeep) Lead(ctx context.Context, _ uint64) error {
 			run(i)
 		}
 		firstUser.Wait()
-		if !loops.WaitEither(ctx, tick.C, u.wake) {
+		if !loops.WaitEither(ctx, tick, u.wake) {
 			return nil
 		}
 	}

@@ -343,11 +343,10 @@ func (r *Runtime) Run(ctx context.Context) error {
 	var compiler sync.WaitGroup
 	defer compiler.Wait()
 	compiler.Go(func() { r.interpreters.Run(ctx) })
-	tick := time.NewTicker(sweepEvery)
-	defer tick.Stop()
+	tick := time.Tick(sweepEvery)
 	for {
 		select {
-		case <-tick.C:
+		case <-tick:
 			if err := python.Sweep(r.cfg.EnvDir, keepUnused); err != nil {
 				r.cfg.Logger.Warn("could not remove unused Python environments", "component", "packs", "err", err)
 			}

@@ -77,8 +77,7 @@ func (s *Shipments) Expect(sha256 string, size int64, open func() (io.ReadCloser
 
 // Run unpacks expected parts and removes unused files, until ctx ends.
 func (s *Shipments) Run(ctx context.Context) error {
-	tick := time.NewTicker(keepShipped)
-	defer tick.Stop()
+	tick := time.Tick(keepShipped)
 	var group errgroup.Group
 	group.SetLimit(unpacking)
 	for {
@@ -90,7 +89,7 @@ func (s *Shipments) Run(ctx context.Context) error {
 				_, _ = s.unpack(ctx, lease, p) // what is no tar file fails at once; the pack reports other errors
 				return nil
 			})
-		case <-tick.C:
+		case <-tick:
 			s.failures.Clear()
 			if err := s.store.Sweep(keepShipped); err != nil {
 				s.log.Warn("could not remove unused packages of callers", "err", err)

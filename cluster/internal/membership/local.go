@@ -87,8 +87,7 @@ func (l *Local) Watch(ctx context.Context, servers func() Servers, forget func(i
 			save(next)
 		}
 	}()
-	cleanup := time.NewTicker(time.Minute)
-	defer cleanup.Stop()
+	cleanup := time.Tick(time.Minute)
 	sameAddress := func(a, b SavedPeer) bool { a.Committed = b.Committed; return a == b }
 	for {
 		peers := l.Peers.All()
@@ -106,7 +105,7 @@ func (l *Local) Watch(ctx context.Context, servers func() Servers, forget func(i
 		case <-ctx.Done():
 			return
 		case <-l.Peers.dirty:
-		case <-cleanup.C:
+		case <-cleanup:
 			l.removeStalePeers(servers(), forget)
 		}
 	}

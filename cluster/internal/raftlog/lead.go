@@ -31,8 +31,7 @@ func (l *Log) watchRaft(ctx context.Context) {
 	})
 	l.Raft.RegisterObserver(observer)
 	defer l.Raft.DeregisterObserver(observer)
-	ticker := time.NewTicker(time.Second) // raft may drop observations
-	defer ticker.Stop()
+	tick := time.Tick(time.Second) // raft may drop observations
 	for {
 		select {
 		case <-ctx.Done():
@@ -48,7 +47,7 @@ func (l *Log) watchRaft(ctx context.Context) {
 			l.leadership.changed.Broadcast()
 		case <-observations:
 			l.leadership.changed.Broadcast()
-		case <-ticker.C:
+		case <-tick:
 			l.Self.WhileLight(ctx)
 		}
 		if l.Raft.State() == raft.Shutdown && ctx.Err() == nil {

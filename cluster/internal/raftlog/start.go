@@ -186,10 +186,9 @@ func (l *Log) runSnapshots(ctx context.Context) {
 		unsized = int64(last - min(last, max(newest, first)))
 		l.Store.due.entries.Add(unsized)
 	}
-	ticker := time.NewTicker(l.Cfg.Timing.SnapshotCheck)
-	defer ticker.Stop()
+	tick := time.Tick(l.Cfg.Timing.SnapshotCheck)
 	wait, pause := 0, snapshotPause // in ticks
-	for loops.Wait(ctx, ticker.C) {
+	for loops.Wait(ctx, tick) {
 		l.Self.WhileLight(ctx)
 		bytes, entries := l.Store.due.bytes.Load(), l.Store.due.entries.Load()
 		maxBytes, maxEntries := snapshotAfter(l.Cfg)

@@ -218,8 +218,7 @@ func (f *Follower) findRoster(ctx context.Context) (*membership.Roster, error) {
 	}
 	leader, _ := f.log.Leader()
 	ask(append(f.log.Informants(), leader)...)
-	again := time.NewTicker(maxSearchPause)
-	defer again.Stop()
+	again := time.Tick(maxSearchPause)
 	for hints := 0; len(asking) > 0; {
 		select {
 		case a := <-answers:
@@ -234,7 +233,7 @@ func (f *Follower) findRoster(ctx context.Context) (*membership.Roster, error) {
 				hints++
 				ask(a.roster.Leader)
 			}
-		case <-again.C:
+		case <-again:
 			hints = 0
 			ask(f.log.Informants()...)
 		case <-ctx.Done():

@@ -53,8 +53,7 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 	if err := s.look(ctx, false); err != nil {
 		return err
 	}
-	pulse := time.NewTicker(streamPulse)
-	defer pulse.Stop()
+	pulse := time.Tick(streamPulse)
 	lastLeader := time.Now()
 	var newer chan error            // the answer of awaitNewer; nil if it is not running
 	var fromLeader chan []*fsm.Task // the answer of finishedAtLeader; nil if it is not running
@@ -98,7 +97,7 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 			if s.checked = true; err == nil {
 				err = s.look(ctx, false)
 			}
-		case <-pulse.C:
+		case <-pulse:
 			if _, known := t.Cluster.Leader(); known {
 				lastLeader = time.Now()
 			} else if time.Since(lastLeader) > cutOffAfter {

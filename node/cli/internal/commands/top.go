@@ -115,8 +115,7 @@ func (c *CLI) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 		return err
 	}
 	defer func() { _, _ = io.WriteString(screen, screenClose) }()
-	tick := time.NewTicker(c.Interval())
-	defer tick.Stop()
+	tick := time.Tick(c.Interval())
 	for {
 		f := term.NewFrame(screen)
 		width, height := term.Size(screen)
@@ -132,7 +131,7 @@ func (c *CLI) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 		select {
 		case <-resized:
 			continue
-		case <-tick.C:
+		case <-tick:
 		case key := <-keys:
 			if key == 'q' || key == 'Q' || key == ctrlC {
 				return nil

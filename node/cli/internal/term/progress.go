@@ -53,11 +53,10 @@ func StartBar(screen *os.File, what string, delay time.Duration) *Bar {
 }
 
 func (b *Bar) run(ctx context.Context) {
-	tick := time.NewTicker(barTick)
-	defer tick.Stop()
+	tick := time.Tick(barTick)
 	for {
 		select {
-		case <-tick.C:
+		case <-tick:
 			b.Draw()
 		case <-ctx.Done():
 			return
