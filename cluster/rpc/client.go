@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"pytasks/cluster/internal/loops"
 )
 
 var errClosed = errors.New("the connection was closed")
@@ -69,14 +71,7 @@ func (c *Client) Close(err error) {
 }
 
 // IsClosed reports whether the connection has ended.
-func (c *Client) IsClosed() bool {
-	select {
-	case <-c.closed:
-		return true
-	default:
-		return false
-	}
-}
+func (c *Client) IsClosed() bool { return loops.IsClosed(c.closed) }
 
 // HasCalls reports whether calls wait for their answers.
 func (c *Client) HasCalls() bool {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // firstPort is the first port used for port 0 and for outgoing connections.
@@ -163,7 +165,7 @@ type listener struct {
 
 // Accept waits for a connection.
 func (l *listener) Accept() (net.Conn, error) {
-	if !l.closed() {
+	if !loops.IsClosed(l.done) {
 		select {
 		case c := <-l.queue:
 			return c, nil
@@ -177,7 +179,7 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) Close() error {
 	l.host.net.mu.Lock()
 	defer l.host.net.mu.Unlock()
-	if l.closed() {
+	if loops.IsClosed(l.done) {
 		return &net.OpError{Op: "close", Net: "tcp", Addr: l.addr, Err: net.ErrClosed}
 	}
 	l.close()
@@ -187,17 +189,8 @@ func (l *listener) Close() error {
 // Addr returns the address that was bound.
 func (l *listener) Addr() net.Addr { return l.addr }
 
-func (l *listener) closed() bool {
-	select {
-	case <-l.done:
-		return true
-	default:
-		return false
-	}
-}
-
 func (l *listener) close() {
-	if l.closed() {
+	if loops.IsClosed(l.done) {
 		return
 	}
 	close(l.done)
@@ -214,7 +207,7 @@ func (l *listener) close() {
 
 // enqueue queues a new connection for Accept, or resets it.
 func (l *listener) enqueue(c *conn) {
-	if l.closed() {
+	if loops.IsClosed(l.done) {
 		c.abort()
 		return
 	}

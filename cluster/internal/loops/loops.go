@@ -60,6 +60,16 @@ func Wait[T any](ctx context.Context, c <-chan T) bool {
 	}
 }
 
+// IsClosed reports whether c is closed. Nothing may be sent on c.
+func IsClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
 // Sleep waits for d. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool { return Wait(ctx, time.After(d)) }
 

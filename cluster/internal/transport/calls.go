@@ -320,7 +320,7 @@ func (t *Transport) checkHello(proto byte, h wire.Hello) *rpc.Error {
 	switch {
 	case h.Expect != "" && h.Expect != t.Cfg.ID:
 		return wire.ErrReplaced
-	case proto == wire.ProtoTunnel && t.tunnels.isClosed():
+	case proto == wire.ProtoTunnel && loops.IsClosed(t.tunnels.closed):
 		return wire.ErrClosed
 	case proto != wire.ProtoCall && (own == uuid.Nil || h.Cluster != own):
 		return wire.ErrForeignCluster

@@ -111,15 +111,6 @@ func (l *queue) deliver(conn net.Conn) {
 	}
 }
 
-func (l *queue) isClosed() bool {
-	select {
-	case <-l.closed:
-		return true
-	default:
-		return false
-	}
-}
-
 // Accept returns the next connection.
 func (l *queue) Accept() (net.Conn, error) {
 	select {
