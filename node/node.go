@@ -26,6 +26,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -128,8 +130,7 @@ type Node struct {
 	fatal         chan error  // why the node must stop; capacity 1
 
 	cleanups []func() error
-	closing  atomic.Bool
-	closed   chan struct{} // closed when Close is done
+	closing  sync.Once
 }
 
 // New opens a node on a host and binds its ports. compiled are the packs of this program. Call Run
@@ -145,7 +146,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 	n := &Node{
 		cfg: cfg, host: host, dir: dir, started: started,
 		log: newLogger(cfg, level, host.Logs), logLevel: level, registry: prometheus.NewRegistry(),
-		fatal: make(chan error, 1), closed: make(chan struct{}),
+		fatal: make(chan error, 1),
 	}
 	warnOfUlimits(n.log, cfg.CPUs)
 	n.accepting, n.stopAccepting = context.WithCancel(context.WithoutCancel(ctx))
@@ -200,16 +201,13 @@ func (n *Node) onClose(f func() error) { n.cleanups = append(n.cleanups, f) }
 // Close stops everything at once, without handing over tasks or leadership. It is safe to call
 // twice, and after Run.
 func (n *Node) Close() error {
-	if n.closing.Swap(true) {
-		<-n.closed
-		return nil
-	}
-	defer close(n.closed)
-	n.stopAccepting()
 	var errs []error
-	for i := len(n.cleanups) - 1; i >= 0; i-- {
-		errs = append(errs, n.cleanups[i]())
-	}
+	n.closing.Do(func() {
+		n.stopAccepting()
+		for _, cleanup := range slices.Backward(n.cleanups) {
+			errs = append(errs, cleanup())
+		}
+	})
 	return errors.Join(errs...)
 }
 
