@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"syscall"
 	"time"
 
@@ -129,7 +128,7 @@ func (s *State) reportDamage(err error) error {
 	}
 	fatal := fmt.Errorf("read state %s: %w; start the node again, and it rebuilds the state "+
 		"from its snapshot and the log; if this happens again, check the disk", s.path(), err)
-	if err := s.mark.markDamaged(); err != nil {
+	if err := s.mark.write([]byte(damageMark)); err != nil {
 		fatal = fmt.Errorf("%w; but first remove the file, because it could not be marked as damaged: %w", fatal, err)
 	}
 	s.cfg.Fatal(fatal)
@@ -178,10 +177,6 @@ const (
 // errMachineDown means that the store may have lost writes.
 var errMachineDown = errors.New("the machine went down while the state was open")
 
-func newStoreMark(dir string, bootID func() []byte) *storeMark {
-	return &storeMark{filepath.Join(dir, "state.mark"), bootID}
-}
-
 func bootID() []byte {
 	id, err := os.ReadFile(bootIDPath)
 	if err != nil {
@@ -209,12 +204,6 @@ func (m *storeMark) check() (reason, err error) {
 	}
 	return errMachineDown, nil
 }
-
-func (m *storeMark) markOpen() error { return m.write(m.bootID()) }
-
-func (m *storeMark) markClosed() error { return m.write([]byte(cleanMark)) }
-
-func (m *storeMark) markDamaged() error { return m.write([]byte(damageMark)) }
 
 // write replaces the mark and waits for the disk: the mark must be on disk before any write to the
 // store that depends on it.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -145,7 +146,7 @@ func Open(cfg Config) (*State, error) {
 		cfg.Observe = func(Changes) {}
 	}
 	s := &State{
-		cfg: cfg, mark: newStoreMark(cfg.Dir, cfg.BootID), write: (*tables.Memtable).Write,
+		cfg: cfg, mark: &storeMark{filepath.Join(cfg.Dir, "state.mark"), cfg.BootID}, write: (*tables.Memtable).Write,
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), awaited: make(chan struct{}, 1),
 	}
 	s.waiters.byKey, s.waiters.all = map[Key][]*FinishWatch{}, map[*FinishWatch]struct{}{}
@@ -162,7 +163,7 @@ func Open(cfg Config) (*State, error) {
 			return nil, err
 		}
 	}
-	if err := s.mark.markOpen(); err != nil {
+	if err := s.mark.write(cfg.BootID()); err != nil {
 		return nil, err
 	}
 	err = s.open()
@@ -216,7 +217,7 @@ func (s *State) Close() error {
 		defer s.mu.Unlock()
 		err = errors.Join(err, s.db.Sync(), s.db.Close())
 		if err == nil && !s.crashed && s.broken.Load() == nil {
-			err = s.mark.markClosed()
+			err = s.mark.write([]byte(cleanMark))
 		}
 	})
 	return err
