@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -164,10 +165,7 @@ func ReadLocalToken(dir, base string) string {
 	if err != nil || !local.IsLoopback(u.Hostname()) || local.CheckOwnDir(dir) != nil {
 		return ""
 	}
-	port := u.Port()
-	if port == "" {
-		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
-	}
+	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	text, err := os.ReadFile(filepath.Join(dir, localTokenFile(net.JoinHostPort(u.Hostname(), port))))
 	if errors.Is(err, os.ErrNotExist) {
 		return ""

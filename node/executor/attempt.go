@@ -2,6 +2,7 @@ package executor
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -355,9 +356,7 @@ func (e *Executor) Stack(ctx context.Context, key fsm.Key, number uint32) (strin
 			return "", err
 		}
 	}
-	if text == "" {
-		text = "Its code is just starting or ending.\n"
-	}
+	text = cmp.Or(text, "Its code is just starting or ending.\n")
 	return fmt.Sprintf("%s has been running for %v.\n\n%s", title, time.Since(started).Round(time.Second), mask.hide(text)), nil
 }
 

@@ -372,13 +372,11 @@ func packBusy(pack string, count uint64, owners []string) error {
 // change errors with other causes: a cancelled request, a release that was closed again, an
 // unfinished upgrade, a missing right, and disk errors.
 func packError(err error) error {
-	var path *fs.PathError
-	var bad *archive.Error
 	switch {
 	case errors.Is(err, context.Canceled), errors.Is(err, errNotReady), errors.Is(err, errCallsNeedUpgrade),
 		errors.Is(err, fsm.ErrForbidden):
 		return err
-	case errors.As(err, &path) && !errors.As(err, &bad) && !errors.Is(err, fs.ErrNotExist):
+	case errors.As(err, new(*fs.PathError)) && !errors.As(err, new(*archive.Error)) && !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
 	return &httpapi.PackError{Message: err.Error(), Traceback: packdir.Traceback(err)}
@@ -406,9 +404,8 @@ func (i *Installer) receive(ctx context.Context, from *httpapi.PackSource) (d bl
 	} else {
 		d, size, err = i.loader.cfg.Blobs.Put(from.Archive, i.cfg.MaxSize)
 	}
-	var bodyTooLarge *http.MaxBytesError
 	switch {
-	case errors.As(err, &bodyTooLarge):
+	case errors.As(err, new(*http.MaxBytesError)):
 		return d, 0, err
 	case errors.Is(err, blob.ErrTooLarge), errors.Is(err, fetch.ErrTooLarge):
 		return d, 0, packError(fmt.Errorf("the archive is larger than %d bytes (--max-pack)", i.cfg.MaxSize))

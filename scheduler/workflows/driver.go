@@ -328,8 +328,7 @@ func (d *Driver) startWithin(ctx context.Context, limit int, workflow fsm.Key, i
 	if errors.Is(err, results.ErrTooLarge) {
 		return err
 	}
-	var wrong *results.InputError
-	if t.WaitsForSteps() && errors.As(err, &wrong) {
+	if wrong, ok := errors.AsType[*results.InputError](err); ok && t.WaitsForSteps() {
 		c, err = failStep(step, wrong.Error()), nil
 	}
 	d.setProblem(fsm.Key(step.Task), err)

@@ -259,9 +259,8 @@ func (d *Driver) cacheFor(
 	ctx context.Context, r *results.Reader, step *fsm.Step, t *fsm.Task, args []byte,
 ) (c *fsm.Cache, size int, err error) {
 	filled, err := r.Args(ctx, t, args, int(r.MaxBlob))
-	var wrong *results.InputError
 	switch {
-	case errors.As(err, &wrong), errors.Is(err, results.ErrTooLarge) && r.MaxBlob == maxInput:
+	case errors.As(err, new(*results.InputError)), errors.Is(err, results.ErrTooLarge) && r.MaxBlob == maxInput:
 		return nil, 0, nil // the node that runs the task reports that
 	case err != nil:
 		return nil, 0, err

@@ -79,10 +79,7 @@ func (w *stubs) name(name string) string {
 
 // class writes a class. Its body must be indented.
 func (w *stubs) class(name, base, body string) {
-	if body == "" {
-		body = "    ...\n"
-	}
-	fmt.Fprintf(&w.text, "class %s%s:\n%s\n", name, base, body)
+	fmt.Fprintf(&w.text, "class %s%s:\n%s\n", name, base, cmp.Or(body, "    ...\n"))
 }
 
 // task writes the class of a task and returns its name.

@@ -71,15 +71,13 @@ func (c *CLI) Execute(ctx context.Context, args []string) int {
 // printError prints the error of a command, and returns its exit code.
 func (c *CLI) printError(cmd *cobra.Command, err error) int {
 	fmt.Fprintf(c.Err, "pytasks: %s\n", term.PrintableLines(err.Error())) // the text may come from a task
-	var usage *console.UsageError
-	var unreachable *client.UnreachableError
 	var refused *client.APIError
 	var task *errorWithPage
 	switch {
-	case errors.As(err, &usage):
+	case errors.As(err, new(*console.UsageError)):
 		fmt.Fprintf(c.Err, "See `%s --help`.\n", cmd.CommandPath())
 		return console.ExitUsage
-	case errors.As(err, &unreachable):
+	case errors.As(err, new(*client.UnreachableError)):
 		return console.ExitUnreachable
 	case errors.As(err, &refused) && refused.Code == wire.CodeTokenMissing:
 		fmt.Fprintf(c.Err, "The first user of a cluster is %s. The password is in the file %s in the data directory "+
