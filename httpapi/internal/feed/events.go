@@ -288,10 +288,7 @@ func sendEventPage(c *rest.Call, next eventSource, reached func() string) (any, 
 	}
 	b := append(c.Buf[:0], `{"events":[`...)
 	for i, e := range events {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, e.json...)
+		b = append(jsonbuf.Comma(b, i > 0), e.json...)
 	}
 	b = jsonbuf.Text(append(b, ']'), "after", reached())
 	if end {

@@ -288,9 +288,7 @@ func (a *API) sendWorkflow(c *rest.Call, w *fsm.WorkflowState, status int, resul
 	b = append(b, `,"steps":[`...)
 	left := int64(maxStepResults)
 	for i := range w.Steps {
-		if i > 0 {
-			b = append(b, ',')
-		}
+		b = jsonbuf.Comma(b, i > 0)
 		var err error
 		if b, err = a.appendStep(c, b, w, i, results, &left); err != nil {
 			return nil, err
@@ -398,9 +396,7 @@ func (a *API) smallResult(t *fsm.Task, limit int64) ([]byte, error) {
 		if err != nil || part == nil || part.ResultBlob != nil || int64(len(list)+len(part.Result)) > limit {
 			return nil, err
 		}
-		if i > 0 {
-			list = append(list, ',')
-		}
+		list = jsonbuf.Comma(list, i > 0)
 		if len(part.Result) == 0 {
 			list = append(list, jsonbuf.Null...)
 		}

@@ -14,6 +14,14 @@ import (
 
 func Int(b []byte, n int64) []byte { return strconv.AppendInt(b, n, 10) }
 
+// Comma writes a comma if an item follows another one.
+func Comma(b []byte, follows bool) []byte {
+	if follows {
+		return append(b, ',')
+	}
+	return b
+}
+
 // Key writes a key that needs no escapes, and the colon.
 func Key(b []byte, key string) []byte {
 	b = append(b, '"')
@@ -78,10 +86,7 @@ func String(b []byte, s string) []byte {
 func Strings(b []byte, list []string) []byte {
 	b = append(b, '[')
 	for i, s := range list {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = String(b, s)
+		b = String(Comma(b, i > 0), s)
 	}
 	return append(b, ']')
 }
@@ -90,9 +95,7 @@ func Strings(b []byte, list []string) []byte {
 func Labels(b []byte, labels []string) []byte {
 	b = append(b, '{')
 	for i, label := range labels {
-		if i > 0 {
-			b = append(b, ',')
-		}
+		b = Comma(b, i > 0)
 		key, value, _ := strings.Cut(label, "=")
 		b = String(append(String(b, key), ':'), value)
 	}

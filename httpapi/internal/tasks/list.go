@@ -64,10 +64,7 @@ func (a *API) list(c *rest.Call) (any, error) {
 	e := a.encoder(c)
 	b := append(c.Buf[:0], `{"items":[`...)
 	for i, t := range page.Tasks {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = e.appendSummary(b, t, show)
+		b = e.appendSummary(jsonbuf.Comma(b, i > 0), t, show)
 	}
 	b = append(b, ']')
 	b = jsonbuf.TextField(b, "next_cursor", page.Next)

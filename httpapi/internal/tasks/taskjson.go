@@ -82,10 +82,7 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 	if len(t.PastAttempts) > 0 {
 		b = append(b, `,"attempts":[`...)
 		for i, p := range t.PastAttempts {
-			if i > 0 {
-				b = append(b, ',')
-			}
-			b = e.tasks.appendPast(b, p)
+			b = e.tasks.appendPast(jsonbuf.Comma(b, i > 0), p)
 		}
 		b = append(b, ']')
 	}

@@ -31,9 +31,7 @@ func (a *API) listTypes(c *rest.Call) (any, error) {
 		if pattern != "" && !fsm.MatchesType(spec.Name, pattern) || withMeta && !maySubmit(c, spec) {
 			continue
 		}
-		if len(b) > 1 {
-			b = append(b, ',')
-		}
+		b = jsonbuf.Comma(b, len(b) > 1)
 		b = appendType(b, spec)
 		if withMeta {
 			b = a.appendMeta(b, spec.Name)
@@ -65,9 +63,7 @@ func appendType(b []byte, spec *taskpacks.Spec) []byte {
 	b = strconv.AppendBool(b, spec.Protected || spec.RunsCode)
 	b = append(b, `,"args":{`...)
 	for j := range spec.Params {
-		if j > 0 {
-			b = append(b, ',')
-		}
+		b = jsonbuf.Comma(b, j > 0)
 		b = jsonbuf.String(b, spec.Params[j].Name)
 		b = append(b, ':')
 		b = jsonbuf.String(b, spec.Params[j].Type.String())
