@@ -226,15 +226,8 @@ func (a *API) removeWebhook(c *rest.Call) (any, error) {
 }
 
 func failWebhook(err error, name string) error {
-	switch problem.CodeOf(err) {
-	case wire.CodeNotFound:
-		return noSuchWebhook(name)
-	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return problem.Newf(wire.CodeInvalid,
-			"There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks)
-	default:
-		return problem.OfChange(err, "Repeating the request is safe.")
-	}
+	return problem.OfEntry(err, noSuchWebhook(name).Message,
+		fmt.Sprintf("There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks))
 }
 
 // testWebhook is POST /webhooks/:name/test. If the webhook was disabled and works again, it gets

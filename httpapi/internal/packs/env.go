@@ -78,17 +78,9 @@ func (a *API) removeEnv(c *rest.Call) (any, error) {
 }
 
 func failEnv(err error, name, pack string) error {
-	switch code := problem.CodeOf(err); code {
-	case wire.CodeNotFound:
-		of := ""
-		if pack != "" {
-			of = " for the pack " + pack
-		}
-		return problem.New(wire.CodeNotFound, "There is no variable "+name+of+". GET /env lists the variables.")
-	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return problem.Newf(wire.CodeInvalid,
-			"There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables)
-	default:
-		return problem.OfChange(err, "Repeating the request is safe.")
+	if pack != "" {
+		name += " for the pack " + pack
 	}
+	return problem.OfEntry(err, "There is no variable "+name+". GET /env lists the variables.",
+		fmt.Sprintf("There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables))
 }

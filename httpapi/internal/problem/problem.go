@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strings"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
@@ -160,6 +161,17 @@ func OfWrite(err error, ids ...string) *Problem {
 		code = wire.CodeUnknown
 	}
 	return &Problem{Code: code, Err: err, IDs: ids}
+}
+
+// OfEntry is OfChange for an entry of a bounded table, with the messages for a missing entry and a full table.
+func OfEntry(err error, missing, full string) *Problem {
+	switch CodeOf(err) {
+	case wire.CodeNotFound:
+		return New(wire.CodeNotFound, missing)
+	case fsm.ErrInvalid.Code(): // everything else was checked before
+		return New(wire.CodeInvalid, full)
+	}
+	return OfChange(err, "Repeating the request is safe.")
 }
 
 // OfChange is OfWrite with advice on how to go on if the change may or may not have happened.

@@ -98,13 +98,6 @@ func (a *API) removeLimit(c *rest.Call) (any, error) {
 }
 
 func failLimit(err error, taskType string) error {
-	switch problem.CodeOf(err) {
-	case wire.CodeNotFound:
-		return problem.New(wire.CodeNotFound, "There is no limit for "+taskType+". GET /limits lists the limits.")
-	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return problem.Newf(wire.CodeInvalid,
-			"There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits)
-	default:
-		return problem.OfChange(err, "Repeating the request is safe.")
-	}
+	return problem.OfEntry(err, "There is no limit for "+taskType+". GET /limits lists the limits.",
+		fmt.Sprintf("There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits))
 }
