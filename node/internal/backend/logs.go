@@ -343,18 +343,17 @@ func readPart(
 	return append(b, part...)
 }
 
-func (t *Tasks) localLog(ctx context.Context, r *logRequest) ([]byte, error) {
-	if log := t.Executor.Log(r.key, r.attempt); log != nil {
-		return readPart(ctx, r, log.Read), nil
-	}
-	return nil, fsm.ErrNotFound
-}
-
-func (t *Tasks) localItems(ctx context.Context, r *logRequest) ([]byte, error) {
-	if items := t.Executor.Items(r.key, r.attempt); items != nil {
-		return readPart(ctx, r, items.Read), nil
-	}
-	return nil, fsm.ErrNotFound
+// partHandler answers a logRequest from the log, the items or the transcript that find returns, or nil.
+func partHandler[S interface {
+	comparable
+	Read(ctx context.Context, at int64) ([]byte, int64, bool)
+}](t *Tasks, find func(Executor, fsm.Key, uint32) S) cluster.Handler {
+	return attemptHandler(func(ctx context.Context, r *logRequest) ([]byte, error) {
+		if source := find(t.Executor, r.key, r.attempt); source != *new(S) {
+			return readPart(ctx, r, source.Read), nil
+		}
+		return nil, fsm.ErrNotFound
+	})
 }
 
 func (t *Tasks) localStack(ctx context.Context, r *logRequest) ([]byte, error) {

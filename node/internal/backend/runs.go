@@ -51,10 +51,3 @@ func (t *Tasks) Output(ctx context.Context, task *fsm.Task, at int64) (transcrip
 	}
 	return transcript.Segment{Start: part.next - int64(len(part.output)), Data: part.output}, err
 }
-
-func (t *Tasks) localOutput(ctx context.Context, r *logRequest) ([]byte, error) {
-	if output := t.Executor.Output(r.key, r.attempt); output != nil {
-		return readPart(ctx, r, output.Read), nil
-	}
-	return nil, fsm.ErrNotFound
-}

@@ -69,10 +69,10 @@ func (t *Tasks) Handlers() map[string]cluster.Handler {
 			}
 			return binary.BigEndian.AppendUint64(nil, t.State.Applied()), nil
 		},
-		methodLog:      attemptHandler(t.localLog),
-		methodItems:    attemptHandler(t.localItems),
+		methodLog:      partHandler(t, Executor.Log),
+		methodItems:    partHandler(t, Executor.Items),
 		methodStack:    attemptHandler(t.localStack),
-		methodOutput:   attemptHandler(t.localOutput),
+		methodOutput:   partHandler(t, Executor.Output),
 		methodProgress: attemptHandler(t.localProgress),
 		methodSend:     t.localSend,
 		methodMailbox:  t.localVisit,
