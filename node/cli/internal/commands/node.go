@@ -73,7 +73,7 @@ const drainPause = 250 * time.Millisecond
 func (c *CLI) nodeDrainCommand() *cobra.Command {
 	timeout := time.Duration(-1)
 	var noWait, force bool
-	cmd := c.ClientFlags(&cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Move all tasks off a node before you stop it",
 		Long: `Stop giving tasks to a node, and wait until it runs none. The node stays drained, even
@@ -85,23 +85,21 @@ does not count as an attempt. Go code that ignores its context cannot be stopped
 the node until the code returns or the node stops, so that it never runs twice.`,
 		Example: `  pytasks node drain n2      # then stop, upgrade and start n2
   pytasks node resume n2`,
-		Args: console.Exactly("NAME"),
-	})
+	}
 	options.DurationVar(cmd.Flags(), &timeout, "timeout",
 		"time for running tasks to finish (default: the node's --drain-timeout)")
 	cmd.Flags().Lookup("timeout").DefValue = ""
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for running tasks")
 	cmd.Flags().BoolVar(&force, "force", false, "drain the node even if no other node takes tasks")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		name := args[0]
+	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if cmd.Flags().Changed("timeout") && timeout < 0 {
 			return console.Usagef("--timeout must not be negative")
 		}
-		api, err := c.Client()
-		if err != nil {
-			return err
-		}
-		if err := api.DrainNode(cmd.Context(), name, timeout, force); err != nil {
+		return nil
+	}
+	return c.clientCommand(cmd, completeNodes, func(ctx context.Context, api *client.Client, args []string) error {
+		name := args[0]
+		if err := api.DrainNode(ctx, name, timeout, force); err != nil {
 			if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == "last_node" {
 				return fmt.Errorf("%s is the last node that takes tasks; resume or add another node first, "+
 					"or pass --force to drain it anyway", name)
@@ -110,14 +108,13 @@ the node until the code returns or the node stops, so that it never runs twice.`
 		}
 		status := "draining"
 		if !noWait {
-			if err := c.awaitDrained(cmd.Context(), api, name); err != nil {
+			if err := c.awaitDrained(ctx, api, name); err != nil {
 				return err
 			}
 			status = "drained"
 		}
 		return c.PrintEither(map[string]string{"name": name, "status": status}, "%s is %s\n", name, status)
-	}
-	return c.CompleteFirst(cmd, completeNodes)
+	})
 }
 
 // awaitDrained waits until no task is running on a node. It prints how many are left.
