@@ -196,7 +196,7 @@ func goldenCommands() []*Command {
 		redeem("0a1b2c3d4e", "id1"),
 		credentialRemove("id1", true),
 		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
-			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true, ProgramTask: "train",
+			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true, ProgramTask: "train", Commit: "3fa2c1d-dirty",
 			Program: &RunProgram{
 				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300, Parallel: 64, Active: true,
 				Correction: &RunCorrection{Done: 1, Failed: -2, Cancelled: -3, Running: -4},
@@ -278,6 +278,7 @@ func TestGoldenBefore(t *testing.T) {
 		"run_report": func(c *Command) {
 			r := c.GetRunReport()
 			r.Program.Correction, r.Program.Parallel, r.Program.Active, r.Fetched, r.ProgramTask = nil, 0, false, false, ""
+			r.Commit = ""
 		},
 		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {

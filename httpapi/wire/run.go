@@ -38,7 +38,7 @@ type Run struct {
 	StartedAt time.Time `json:"started_at"`
 	Seconds   float64   `json:"seconds" doc:"How long it has been running, or how long it took."`
 	Left      float64   `json:"seconds_left,omitempty" doc:"An estimate. Absent unless it runs, and the total is known."`
-	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs and waiting programs."`
+	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs and submitted programs."`
 	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; the peaks are the highest."`
 
 	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay. Once it is fetched, or below cluster level 6, they stay only if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`

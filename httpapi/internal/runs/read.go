@@ -245,7 +245,7 @@ func (a *API) get(c *rest.Call) (any, error) {
 	if r.ProgramStatus != 0 {
 		a.addProgram(c.Context(), &v)
 	}
-	if v.Status == wire.RunRunning && isQuiet && !v.Waiting {
+	if v.Status == wire.RunRunning && isQuiet && v.Pending == "" {
 		v.Pending = a.whyWaiting(c, r)
 	}
 	return v, nil
@@ -274,7 +274,7 @@ func (a *API) addProgram(ctx context.Context, v *wire.Run) {
 			v.Commit = fmt.Sprintf("%.100s", commit)
 		}
 	}
-	if v.Waiting { // only the leader knows why
+	if !t.Status.Final() { // only the leader knows why it waits, or that its node is silent
 		t, _ = a.Tasks.Task(ctx, v.Program, rest.Default)
 		v.Pending = t.GetExplanation().GetReason()
 	}

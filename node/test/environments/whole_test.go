@@ -84,6 +84,12 @@ func testActivation(t *testing.T, l *laptop, _ harness.Cluster) {
 		"lib/libanswer.so": l.compile("int answer() { return 42; }", ""),
 	})
 	must(t, os.Symlink(venv+"/share/x", venv+"/share/link"))
+	l.install("linked", "1", files{"linked/__init__.py": "", "linked/inner/x": "in", "linked/outer/x": "out"})
+	for name, target := range map[string]string{"inner": venv + "/share/inner", "outer": l.home + "/outer"} { // as conda's PyTorch
+		must(t, os.Rename(l.site+"/linked/"+name, target))
+		must(t, os.Symlink(target, l.site+"/linked/"+name))
+	}
+	l.prints(l.call(`import linked; return [open(linked.__path__[0] + p).read() for p in ("/inner/x", "/outer/x")]`, local), "['in', 'out']")
 	l.install("fast", "1", files{"fast/__init__.py": loadsLibrary, "@WHEEL": native,
 		"fast/fast.so": l.compile(callsAnswer, "-Lvenv/lib -lanswer -Wl,-rpath,"+venv+"/lib")})
 	run := l.call(`import fast; return fast.x, os.popen("tool").read(), os.environ["VIRTUAL_ENV"] == sys.prefix`, local)

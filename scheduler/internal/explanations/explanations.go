@@ -196,7 +196,8 @@ func (l *Leader) explainPending(task *fsm.Task) *fsm.Explanation {
 	e := explain(nodes, queue, task)
 	if limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
 		e = limited
-	} else if before := l.waitingBefore(task, queue); before != "" && e.Advice == "" {
+	} else if before := l.waitingBefore(task, queue); before != "" && e.Advice == "" && task.Limit == nil {
+		// Lines show only the first task of each limit key, so they cannot count for the others.
 		e.Reason += "; " + before + " before it"
 	}
 	for _, n := range nodes {
@@ -335,6 +336,8 @@ func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 		}
 	}
 	switch {
+	case running == 0: // the attempts that have the room are still starting or stopping
+		return &fsm.Explanation{Reason: "needs " + formatNeeds(queue.Needs) + ": starts when a node has room"}
 	case enough == 1:
 		return &fsm.Explanation{Reason: "starts when a running task ends"}
 	case enough > 1:

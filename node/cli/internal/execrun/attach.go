@@ -181,7 +181,7 @@ func (r *run) showCounts(ctx context.Context) {
 func (r *run) bringFiles(ctx context.Context, j *job) error {
 	r.bringing.Lock()
 	defer r.bringing.Unlock()
-	if len(j.task.Changes) > 0 && r.folder == nil {
+	if len(j.task.Changes)+len(j.task.Inputs) > 0 && r.folder == nil {
 		if err := r.openFolder(ctx); err != nil {
 			return err
 		}
@@ -193,9 +193,9 @@ func (r *run) bringFiles(ctx context.Context, j *job) error {
 	return r.receive(ctx, j.task, localfolder.Attach, true)
 }
 
-// bringEarlier brings the files with which a program has started, because its own changes build on them.
+// bringEarlier brings the files with which a program has started, because its own results build on them.
 func (r *run) bringEarlier(ctx context.Context, t *client.Task, when localfolder.Occasion) error {
-	for i := 0; i < len(t.Inputs) && len(t.Changes) > 0; i++ {
+	for i := 0; i < len(t.Inputs) && t.Attempt > 0; i++ {
 		earlier, err := r.API.Task(ctx, t.Inputs[i], 0)
 		if err == nil && earlier.Program {
 			err = r.receive(ctx, earlier, when, false)

@@ -53,12 +53,11 @@ type Copy struct {
 // Open opens the copy of a run, in a folder with its name below dir. If that has the files of an earlier start, they
 // keep it under another name. warn may be called from any goroutine. The caller must call Close.
 func Open(api *client.Client, dir string, run *wire.Run, warn func(string)) (*Copy, error) {
-	c := &Copy{api: api, program: run.Program, warn: warn, files: map[string]copied{}}
+	c := &Copy{api: api, program: run.Program, warn: warn}
 	c.names.Dir = filepath.Join(dir, localfile.Legal(run.Name))
 	program, err := c.open()
 	if err == nil && program != run.Program {
 		c.Close()
-		clear(c.files)
 		if err = moveAside(c.names.Dir, ".start-"); err == nil {
 			_, err = c.open()
 		}
@@ -72,7 +71,9 @@ func Open(api *client.Client, dir string, run *wire.Run, warn func(string)) (*Co
 
 // open reads the record, or makes one. It returns the program whose files the folder has.
 func (c *Copy) open() (program string, err error) {
+	c.Close()
 	dir := c.names.Dir
+	c.files = map[string]copied{}
 	others, _ := os.ReadDir(dir)
 	if _, err := os.Stat(filepath.Join(dir, recordFile)); err != nil && len(others) > 0 {
 		return "", fmt.Errorf("%s has other files; name a new folder", dir)

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -32,6 +34,13 @@ func (c *Copy) Follow(ctx context.Context, ended <-chan struct{}) {
 	defer large.Wait()
 	for digest, isLast := "", false; ctx.Err() == nil; {
 		err := c.readList(ctx, &list, &digest)
+		if _, gone := os.Stat(filepath.Join(c.names.Dir, recordFile)); gone != nil && err == nil { // the user has deleted the copy
+			large.Wait()
+			if _, err = c.open(); err != nil {
+				c.report(ctx, err, true)
+				return
+			}
+		}
 		if err == nil && digest != "" {
 			err = c.update(ctx, &list, &large, isLast)
 		}

@@ -91,7 +91,7 @@ func matchRuns(ctx context.Context, api *client.Client, owner, pattern string, f
 	case list.More:
 		return nil, fmt.Errorf("%q may match more than %d runs; use a longer pattern, or names", pattern, maxMatches)
 	case len(runs) == 0:
-		return nil, fmt.Errorf("%q matches no run that this command can use; `pytasks runs` lists all", pattern)
+		return nil, fmt.Errorf("%q matches no run, or only those that this command does not apply to; see `pytasks runs`", pattern)
 	}
 	slices.SortFunc(runs, func(a, b wire.Run) int { return a.StartedAt.Compare(b.StartedAt) })
 	return runs, nil

@@ -64,7 +64,7 @@ func (c commands) runsListCommand(use, short string) *cobra.Command {
 		table := c.Table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME", "COMMAND")
 		for _, r := range list.Items {
 			command := console.Truncate(cmp.Or(r.Command, strings.Join(r.Types, ", ")))
-			if r.Waiting && r.Pending != "" {
+			if r.Status == wire.RunRunning && r.Pending != "" {
 				command += "  # " + r.Pending
 			}
 			table.Row(r.Name, r.Owner, statusOf(&r), runview.Finished(r.Calls), console.CountOrEmpty(r.Calls.Failed),
@@ -176,6 +176,9 @@ func (c commands) showRunDetails(ctx context.Context, api *client.Client, runs [
 
 // failedCall returns the call or the shell command that has made a task fail.
 func failedCall(t *client.Task) string {
+	if t.FailedInput != "" {
+		return "one that has not started, because this is the error of task " + t.FailedInput
+	}
 	if p, ok := runview.PreviewOf(t); ok {
 		return cmp.Or(p.Failed, p.Args)
 	}

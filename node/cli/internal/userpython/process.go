@@ -118,6 +118,7 @@ func (p *Process) Ask(ctx context.Context, request map[string]any, answer any) e
 		switch line, err := p.out.ReadBytes('\n'); {
 		case err != nil:
 			p.err = fmt.Errorf("%s has ended early; check that it is Python 3.8 or later", p.cfg.Path)
+		case ctx.Err() != nil && !json.Valid(line) && !bytes.HasPrefix(line, []byte("pytasks: ")): // the trace of the interrupt
 		case json.Unmarshal(line, &said) != nil:
 			p.cfg.Say(string(bytes.TrimSpace(line)))
 		case said.Error != "":

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -90,6 +91,8 @@ append("log", "three\\n")
         self.detach("a", "log = open('events', 'w'); log.write('loss'); log.flush(); meet('end')")
         attach = self.watch()
         self.until(lambda: (self.copy / "pytasks-unfinished/events").read_text() == "loss")
+        shutil.move(self.copy.parent, self.top / "trash")
+        self.until(lambda: (self.copy / "pytasks-unfinished/events").read_text() == "loss")
         attach.send_signal(signal.SIGINT)
         self.end(attach, 130)
 
@@ -156,6 +159,7 @@ class Chains(Experiments):
         self.write({"pool.py": PRELUDE + "if __name__ == '__main__': print(pytasks.Pool().map(read, ['x']))"})
         self.detach("a", "write('x', 'a')")
         self.assertEqual(self.cli("submit", self.after("a"), "python", "pool.py"), "['a']\n")
+        self.assertEqual(self.files(), {"x": "a"})
 
     def test_a_failure_and_a_wrong_name(self):
         release = self.hold("a")[1]
@@ -195,6 +199,9 @@ class Lists(Experiments):
             self.detach(name, "print('50%\\r', 'half', end=''); meet(N); print(' done'); write(N, N)".replace("N", repr(name)))
         for reached, _ in holds:
             reached()
+        for _ in range(3):
+            self.detach("a", "", status=255)
+            self.assertRegex(self.errors, r"\Apytasks: .* has not ended.*\n\Z")
         self.assertEqual(self.cli("runs", "cancel", "-y", self.run_of("[a]"), self.run_of("b")).count("cancelled"), 2)
         holds[2][1]()
         out = self.cli("runs", "attach", self.run_of("*"), status=255)

@@ -201,6 +201,7 @@ class Environment:
         if found.is_editable:
             files = {name: full for name, full in files.items() if not self.is_in_archive(name, full, found)}
         prefix, is_from_conda = prefixes.prefix_of(found.folder), bool(self.conda.owner_of(found))
+        files = without_detours(files, prefix)
         moves = prefixes.is_whole(prefix) or prefix == BASE and self.conda.packages
         part = Part(found.name, found.info or os.path.join(found.folder, found.name), files, prefix if moves else "")
         part.followed, part.generated = found.own, found.generated(files)
@@ -303,3 +304,15 @@ def check_loaded(distribution: Distribution, part: Part) -> None:
 
 
 _loaded: dict[tuple[str, str], tuple[object, str]] = {}  # a module's __spec__ and its part when it was first seen
+
+
+def without_detours(files: dict[str, str], prefix: str) -> dict[str, str]:
+    """A part cannot have a link and files below it. One within the prefix stays, because its target goes along."""
+    folders: set[str] = set()
+    for folder in files:
+        while (folder := folder.rpartition("/")[0]) and folder not in folders:
+            folders.add(folder)
+    links = folders & files.keys()
+    inner = tuple(name + "/" for name in links if is_inside(os.path.realpath(files[name]), prefix))
+    outer = {name for name in links if name + "/" not in inner}
+    return {name: full for name, full in files.items() if name not in outer and not name.startswith(inner)}
