@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import re
 import shutil
 import signal
@@ -196,7 +195,7 @@ class Lists(Experiments):
     def test_several_runs(self):
         holds = [self.hold(name) for name in "abc"]
         for name in "abc":
-            self.detach(name, "print('50%\\r', 'half', end=''); meet(N); print(' done'); write(N, N)".replace("N", repr(name)))
+            self.detach(name, "N = %r; print('50\\r', 'half', end=''); meet(N); print(' done'); write(N, N)" % name)
         for reached, _ in holds:
             reached()
         for _ in range(3):
@@ -205,7 +204,8 @@ class Lists(Experiments):
         self.assertEqual(self.cli("runs", "cancel", "-y", self.run_of("[a]"), self.run_of("b")).count("cancelled"), 2)
         holds[2][1]()
         out = self.cli("runs", "attach", self.run_of("*"), status=255)
-        self.assertEqual(sorted(out.replace(self.name, "").splitlines()), ["-a |  half", "-b |  half", "-c |  half done"])
+        lines = sorted(out.replace(self.name, "").splitlines())
+        self.assertEqual(lines, ["-a |  half", "-b |  half", "-c |  half done"])
         self.assertEqual(self.files(), {"c": "c"})
         self.cli("runs", "cancel", "-y", self.run_of("*"), status=1)
         self.assertIn("matches no run", self.errors)
