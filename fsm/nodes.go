@@ -39,7 +39,7 @@ func (a *applier) putNode(n *Node) {
 func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	n := &Node{Number: uint32(len(a.nodes)) + 1, Id: strings.Clone(c.Id)} // see newTask
 	if known := a.nodeByID(c.Id); known != nil {
-		n = record.CopyNode(known)
+		n = record.Copy(known)
 	}
 	if credential := a.invitations.NodeCredential(c.Id); credential != nil {
 		n.Invited = &Invited{Users: credential.Users, Packs: credential.Packs, Pool: credential.Pool}
@@ -76,7 +76,7 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 		n.StartLabels = append(n.StartLabels, cloneLabel(l))
 	}
 	for _, other := range namesakes {
-		old := record.CopyNode(other)
+		old := record.Copy(other)
 		old.Gone = true
 		a.putNode(old)
 	}
@@ -95,7 +95,7 @@ func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 		return out, nil
 	}
 	if c.Reason == ReasonSilent && a.Level() >= Level3 {
-		n = record.CopyNode(n)
+		n = record.Copy(n)
 		n.Temporary = true
 		a.putNode(n)
 		return &Outcome{}, nil
@@ -104,7 +104,7 @@ func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 		return nil, err
 	}
 	if !n.Down || c.Forget != n.Gone {
-		n = record.CopyNode(n)
+		n = record.Copy(n)
 		n.Down, n.Gone = true, n.Gone || c.Forget
 		a.putNode(n)
 	}
@@ -134,7 +134,7 @@ func (a *applier) nodeDrain(c *NodeDrain) (*Outcome, error) {
 	if n == nil {
 		return out, nil
 	}
-	n = record.CopyNode(n)
+	n = record.Copy(n)
 	n.Draining = c.Draining
 	a.putNode(n)
 	return &Outcome{}, nil
@@ -150,7 +150,7 @@ func (a *applier) drainUntilResumed(c *NodeDrain) *Outcome {
 	if c.Draining && n.Drain == nil && !c.Force && !slices.ContainsFunc(a.nodeIndex.present, replaces) {
 		return &Outcome{Code: Code_LAST_NODE}
 	}
-	n = record.CopyNode(n)
+	n = record.Copy(n)
 	switch {
 	case !c.Draining:
 		n.Drain = nil
@@ -168,7 +168,7 @@ func (a *applier) nodePacks(c *NodePacks) (*Outcome, error) {
 	if n == nil {
 		return out, nil
 	}
-	n = record.CopyNode(n)
+	n = record.Copy(n)
 	n.Packs = bytes.Clone(c.Packs) // see newTask
 	a.putNode(n)
 	return &Outcome{}, nil
@@ -318,7 +318,7 @@ func (a *applier) nodeLabel(c *NodeLabel) (*Outcome, error) {
 	if len(labels) > MaxLabels {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
-	n = record.CopyNode(n)
+	n = record.Copy(n)
 	n.RuntimeLabels = nil
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		n.RuntimeLabels = append(n.RuntimeLabels, labels[key])

@@ -58,7 +58,7 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	origin := a.input().Origin(old.GetOrigin())
 	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused && proto.Equal(c.Plan, old.Plan) {
 		if !proto.Equal(origin, old.Origin) {
-			s := record.CopySchedule(old)
+			s := record.Copy(old)
 			s.Origin = origin
 			a.putSchedule(s.Name, s)
 		}
@@ -89,7 +89,7 @@ func (a *applier) pauseSchedules(match func(*Schedule) bool) {
 		if old.Paused || !match(old) {
 			continue
 		}
-		s := record.CopySchedule(old)
+		s := record.Copy(old)
 		s.Paused, s.Version, s.ChangedMs = true, a.changes.Index, a.clock()
 		a.putSchedule(s.Name, s)
 	}
@@ -122,7 +122,7 @@ func (a *applier) scheduleFire(c *ScheduleFire) (*Outcome, error) {
 	if c.Version != old.Version || !byUser && (old.Paused || c.TickMs != old.NextMs) {
 		return &Outcome{Code: Code_STALE}, nil
 	}
-	s := record.CopySchedule(old)
+	s := record.Copy(old)
 	run := &ScheduleRun{TickMs: a.clock(), Reason: strings.Clone(c.Reason), Error: strings.Clone(c.Error)}
 	if !byUser {
 		moved := int64(0) // how far the clocks were set since the tick was planned

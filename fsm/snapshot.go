@@ -631,7 +631,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 			}
 		}
 		if n := a.nodes[number]; !n.Gone {
-			n = record.CopyNode(n)
+			n = record.Copy(n)
 			n.Down, n.Gone = true, true
 			a.putNode(n)
 			out.Nodes++

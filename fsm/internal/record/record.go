@@ -6,6 +6,7 @@
 package record
 
 import (
+	"reflect"
 	"strings"
 
 	"pytasks/taskpacks/ids"
@@ -84,6 +85,19 @@ type Message interface {
 type Pointer[M any] interface {
 	*M
 	Message
+}
+
+// Copy returns a copy of r to change. Both share their slices and messages, so a change must replace these,
+// never write into them. The records that change with each task have faster functions, such as CopyTask.
+func Copy[M any, P Pointer[M]](r P) P {
+	c := P(new(M))
+	from, to := reflect.ValueOf(r).Elem(), reflect.ValueOf(c).Elem()
+	for i := range to.NumField() {
+		if field := to.Field(i); field.CanSet() { // the others are protobuf's own state
+			field.Set(from.Field(i))
+		}
+	}
+	return c
 }
 
 // Detach returns a copy of m that shares no memory with it, nil for nil. The texts of a command point into its

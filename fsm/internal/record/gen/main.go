@@ -16,11 +16,9 @@ import (
 	"strings"
 )
 
-// copied lists the records that get a function in copy.go.
-var copied = []string{
-	"Task", "Node", "Schedule", "PackRelease", "Webhook", "Pack", "Workflow", "StepParts", "Invitation", "NodeCredential",
-	"Graph",
-}
+// copied lists the records that get a function in copy.go, because they change with each task. For all
+// others, record.Copy is fast enough.
+var copied = []string{"Task", "Workflow", "StepParts", "Graph"}
 
 func main() {
 	var aliases, copies strings.Builder

@@ -78,13 +78,13 @@ func (s *Subject) Put(in subject.Input, c *record.InvitationPut) record.Code {
 	case old != nil && given.CreatedMs == 0: // the command was applied before
 		return record.Code_OK
 	case old != nil:
-		next = record.CopyInvitation(old)
+		next = record.Copy(old)
 	case given.CreatedMs != 0: // it was revoked in the meantime
 		return record.Code_NOT_FOUND
 	case !s.makeRoomForInvitation(in):
 		return record.Code_QUEUE_FULL
 	default:
-		next = record.CopyInvitation(given)
+		next = record.Copy(given)
 		next.CreatedMs, next.CreatedBy, next.Uses, next.Receipts = max(in.Clock, 1), in.Actor.GetUser(), 0, nil
 		if in.Level >= record.Level5 {
 			next.Origin = in.Origin(nil)
@@ -163,7 +163,7 @@ func (s *Subject) Redeem(in subject.Input, c *record.InvitationRedeem, node func
 	if code, isRepeated := s.CheckRedeem(c, in.Clock); code != record.Code_OK || isRepeated {
 		return code
 	}
-	i := record.CopyInvitation(s.Invitation(c.Id))
+	i := record.Copy(s.Invitation(c.Id))
 	switch {
 	case i.Temporary && node(c.NodeId) != nil, s.NodeCredential(c.NodeId) != nil:
 		return record.Code_ID_TAKEN
@@ -200,7 +200,7 @@ func (s *Subject) makeRoomForCredential(in subject.Input, node func(id string) *
 // Seen notes that an invited node has come, gone, or changed its name.
 func (s *Subject) Seen(in subject.Input, n *record.Node) {
 	if c := s.NodeCredential(n.Id); c != nil {
-		c = record.CopyNodeCredential(c)
+		c = record.Copy(c)
 		c.Name, c.SeenMs, c.Left = strings.Clone(n.Name), in.Now, n.Gone && n.Draining
 		s.credentials.Put(c.NodeId, c)
 	}

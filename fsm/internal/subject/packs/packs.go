@@ -68,7 +68,7 @@ const (
 // clonePack returns a copy of a pack's record to change. The releases in it must be replaced, never
 // changed.
 func clonePack(p *record.Pack) *record.Pack {
-	p = record.CopyPack(p)
+	p = record.Copy(p)
 	p.Releases, p.Runs = slices.Clone(p.Releases), slices.Clone(p.Runs)
 	return p
 }
@@ -269,7 +269,7 @@ func (s *Subject) Remove(
 			return nil, err
 		}
 		tasks -= failed
-		p.Releases[i] = record.CopyPackRelease(r)
+		p.Releases[i] = record.Copy(r)
 		p.Releases[i].Removing = true
 	}
 	if tasks == 0 {
@@ -493,7 +493,7 @@ func (s *Subject) scriptUsed(in subject.Input, p *record.Pack, r *record.PackRel
 	}
 	p = clonePack(p)
 	i := slices.Index(p.Releases, r)
-	r = record.CopyPackRelease(r)
+	r = record.Copy(r)
 	if isNew {
 		r.Users = append(slices.Clip(r.Users), strings.Clone(in.Actor.GetUser()))
 	}

@@ -112,7 +112,7 @@ func (s *Subject) Ack(in subject.Input, c *record.WebhookAck) record.Code {
 	case c.Version != old.Version || c.Progress.GetNumber() != old.Progress.Number+1:
 		return record.Code_STALE
 	}
-	next := record.CopyWebhook(old)
+	next := record.Copy(old)
 	next.Progress = record.Detach(c.Progress)
 	s.table.Put(next.Name, next)
 	return record.Code_OK
