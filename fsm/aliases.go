@@ -13,12 +13,6 @@ import (
 	"pytasks/fsm/internal/subject/webhooks"
 )
 
-// CoversType reports whether a limit applies to a task type. limited is the type of the limit: a task
-// type, "pack.*" or "*".
-func CoversType(limited, taskType string) bool {
-	return ready.CoversType(limited, taskType)
-}
-
 // Line has the pending tasks of one user with the same type, priority and needs. They may differ in their
 // arguments and limit keys. The scheduler compares the first tasks of the lines, so that users take
 // turns. The exported fields never change.
@@ -26,17 +20,6 @@ type Line = ready.Line
 
 // QueueKey is what a task needs of its node. Tasks with the same needs wait in the same queue.
 type QueueKey = ready.QueueKey
-
-// PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
-// nodes, or "pack@release" for an installed one.
-func PackKey(taskType, release string) string {
-	return ready.PackKey(taskType, release)
-}
-
-// PackOf returns the pack of a task type: the text before the first dot.
-func PackOf(taskType string) string {
-	return ready.PackOf(taskType)
-}
 
 // UnknownMemory stands for the memory of a node that does not report it. It is more than any task
 // can ask for.

@@ -175,3 +175,7 @@ func ParseRate(text string) (*Rate, bool) {
 	tasks, perMs, ok := forms.Rate(text)
 	return &Rate{Tasks: tasks, PerMs: perMs}, ok
 }
+
+// CoversType reports whether a limit applies to a task type. limited is the type of the limit: a task
+// type, "pack.*" or "*".
+func CoversType(limited, taskType string) bool { return forms.CoversType(limited, taskType) }

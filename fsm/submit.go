@@ -261,6 +261,13 @@ func ParseKey(s string) (Key, bool) {
 	return Key(u), err == nil
 }
 
+// PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
+// nodes, or "pack@release" for an installed one.
+func PackKey(taskType, release string) string { return ids.PackKey(taskType, release) }
+
+// PackOf returns the pack of a task type: the text before the first dot.
+func PackOf(taskType string) string { return ids.PackOf(taskType) }
+
 // RetryID returns the id for the retry of the task with this id. It is always the same, so two
 // requests to retry a task queue it only once.
 func RetryID(id string) string { return ids.RetryID(id) }

@@ -14,16 +14,10 @@ type typeLimit struct {
 	limited string // task type, "pack.*" or "*"
 }
 
-// CoversType reports whether a limit applies to a task type. limited is the type of the limit: a task
-// type, "pack.*" or "*".
-//
-//fsm:export
-func CoversType(limited, taskType string) bool { return forms.CoversType(limited, taskType) }
-
 // limitsOf returns the limits that apply to a task type, sorted by their type.
 func (x *Queue) limitsOf(taskType string) (limits []*typeLimit) {
 	for limited, l := range x.limits {
-		if CoversType(limited, taskType) {
+		if forms.CoversType(limited, taskType) {
 			limits = append(limits, l)
 		}
 	}
@@ -42,7 +36,7 @@ func (x *Queue) SetLimit(limited string, limit Limit) {
 	}
 	l := &typeLimit{slots{id: typeRate + limited}, limit, limited}
 	for _, line := range x.lines {
-		if CoversType(limited, line.Type) {
+		if forms.CoversType(limited, line.Type) {
 			l.running += line.running
 			l.pending += line.pending
 		}

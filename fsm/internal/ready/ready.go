@@ -193,7 +193,7 @@ func (x *Queue) Intern(taskType, release string) *Type {
 		return t
 	}
 	taskType, release = strings.Clone(taskType), strings.Clone(release) // do not keep the log entry in memory
-	key := PackKey(taskType, release)
+	key := ids.PackKey(taskType, release)
 	p := x.packs[key]
 	if p == nil {
 		p = &packTasks{key: key}
@@ -206,19 +206,8 @@ func (x *Queue) Intern(taskType, release string) *Type {
 
 // ForgetRelease removes the entries of a release that no unfinished task needs.
 func (x *Queue) ForgetRelease(pack, release string) {
-	key := PackKey(pack, release)
+	key := ids.PackKey(pack, release)
 	delete(x.packs, key)
 	delete(x.queues, QueueKey{Pack: key, Needs: OneCPU})
-	maps.DeleteFunc(x.types, func(k typeKey, _ *Type) bool { return k.release == release && PackOf(k.name) == pack })
+	maps.DeleteFunc(x.types, func(k typeKey, _ *Type) bool { return k.release == release && ids.PackOf(k.name) == pack })
 }
-
-// PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
-// nodes, or "pack@release" for an installed one.
-//
-//fsm:export
-func PackKey(taskType, release string) string { return ids.PackKey(taskType, release) }
-
-// PackOf returns the pack of a task type: the text before the first dot.
-//
-//fsm:export
-func PackOf(taskType string) string { return ids.PackOf(taskType) }

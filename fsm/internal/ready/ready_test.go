@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"pytasks/taskpacks/ids"
+
 	"pgregory.net/rapid"
 )
 
@@ -148,7 +150,7 @@ func check(t *rapid.T, x *Queue, tasks []*Task) {
 		}
 	}
 	for key, ty := range x.types {
-		if x.packs[ty.pack.key] != ty.pack || ty.pack.key != PackKey(key.name, key.release) {
+		if x.packs[ty.pack.key] != ty.pack || ty.pack.key != ids.PackKey(key.name, key.release) {
 			t.Fatalf("the queue has %+v for %+v", ty, key)
 		}
 	}

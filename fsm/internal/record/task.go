@@ -300,7 +300,7 @@ func (r *Resources) GroupFor(taskType, release string) Group {
 	if r.GetConcurrency() < 2 {
 		return Group{}
 	}
-	return Group{Pack: ready.PackKey(taskType, release), Key: r.Group, Size: int(r.Concurrency)}
+	return Group{Pack: ids.PackKey(taskType, release), Key: r.Group, Size: int(r.Concurrency)}
 }
 
 // Outside returns Measured.Outside of the task that has computed the result of t.
