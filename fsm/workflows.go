@@ -183,7 +183,7 @@ func (a *applier) stepEnded(t *Task) error {
 
 // endWorkflow sets the final status of a workflow. last is the task that finished last.
 func (a *applier) endWorkflow(old *Workflow, status Status, last *Task) {
-	w := record.CopyWorkflow(old)
+	w := record.Copy(old)
 	w.Status, w.FinishedMs, w.ClockOffsetMs, w.LastTask = status, a.clock(), a.clockOffset, last.Key
 	a.putWorkflow(old, w)
 }
@@ -230,7 +230,7 @@ func (a *applier) workflowRerun(c *WorkflowRerun) (*Outcome, error) {
 	if c.Reruns != old.Reruns || !old.Status.Final() {
 		return &Outcome{Code: Code_CONFLICT, Status: old.Status}, nil
 	}
-	w := record.CopyWorkflow(old)
+	w := record.Copy(old)
 	w.Status, w.FinishedMs, w.ClockOffsetMs, w.LastTask = Status_STARTED, 0, 0, nil
 	w.Steps = slices.Clone(w.Steps)
 	w.Reruns++

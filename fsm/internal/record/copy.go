@@ -100,23 +100,6 @@ func CopyGraph(r *Graph) *Graph {
 	}
 }
 
-// CopyWorkflow returns a copy of r to change. Both share their slices and messages, so a change must
-// replace these, never write into them.
-func CopyWorkflow(r *Workflow) *Workflow {
-	return &Workflow{
-		Key:           r.Key,
-		Name:          r.Name,
-		Owner:         r.Owner,
-		Steps:         r.Steps,
-		Status:        r.Status,
-		CreatedMs:     r.CreatedMs,
-		FinishedMs:    r.FinishedMs,
-		Reruns:        r.Reruns,
-		LastTask:      r.LastTask,
-		ClockOffsetMs: r.ClockOffsetMs,
-	}
-}
-
 // CopyStepParts returns a copy of r to change. Both share their slices and messages, so a change must
 // replace these, never write into them.
 func CopyStepParts(r *StepParts) *StepParts {

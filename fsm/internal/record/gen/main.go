@@ -18,7 +18,7 @@ import (
 
 // copied lists the records that get a function in copy.go, because they change with each task. For all
 // others, record.Copy is fast enough.
-var copied = []string{"Task", "Workflow", "StepParts", "Graph"}
+var copied = []string{"Task", "StepParts", "Graph"}
 
 func main() {
 	var aliases, copies strings.Builder
