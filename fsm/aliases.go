@@ -817,14 +817,6 @@ const (
 	ReasonInputFailed = record.ReasonInputFailed
 )
 
-// Reasons why a tick of a schedule queued no task, apart from ReasonError.
-const (
-	// the cluster was down at that time
-	ReasonMissed = record.ReasonMissed
-	// an earlier task was unfinished
-	ReasonOverlap = record.ReasonOverlap
-)
-
 // MinLease is the lease of a new attempt without lost_after, and of all attempts below Level3.
 const MinLease = record.MinLease
 

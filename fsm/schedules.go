@@ -26,6 +26,12 @@ const (
 	OverlapReplace = "replace" // start another one, and cancel the unfinished one
 )
 
+// Reasons why a tick of a schedule queued no task, apart from ReasonError.
+const (
+	ReasonMissed  = "missed"  // the cluster was down at that time
+	ReasonOverlap = "overlap" // an earlier task was unfinished
+)
+
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
 const (
 	// MaxSchedules limits the number of schedules.

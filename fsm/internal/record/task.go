@@ -136,14 +136,6 @@ const (
 	ReasonInputFailed  = "input_failed"         // a task whose result it takes has failed, or was revoked
 )
 
-// Reasons why a tick of a schedule queued no task, apart from ReasonError.
-//
-//fsm:export
-const (
-	ReasonMissed  = "missed"  // the cluster was down at that time
-	ReasonOverlap = "overlap" // an earlier task was unfinished
-)
-
 // Allows reports whether the policy allows another attempt after a failure. names are the reason of
 // the failure and the classes of its exception. Allows does not count attempts. A nil policy allows
 // every failure.
