@@ -67,7 +67,7 @@ func (c *Client) Cluster(ctx context.Context) (*Cluster, error) {
 // a negative timeout means the node's --drain-timeout. Without force, the last node that takes
 // tasks is not drained.
 func (c *Client) DrainNode(ctx context.Context, name string, timeout time.Duration, force bool) error {
-	query := forceQuery(force)
+	query := flagQuery("force", force)
 	if timeout >= 0 {
 		query.Set("timeout", timeout.String())
 	}
@@ -81,16 +81,13 @@ func (c *Client) ResumeNode(ctx context.Context, name string) error {
 
 // RemoveNode removes a node that will not come back. Without force, a running node is not removed.
 func (c *Client) RemoveNode(ctx context.Context, name string, force bool) error {
-	return c.exec(ctx, request{method: http.MethodDelete, path: nodePath(name), query: forceQuery(force)})
+	return c.exec(ctx, request{method: http.MethodDelete, path: nodePath(name), query: flagQuery("force", force)})
 }
 
 // LabelNode sets labels of a node. A nil value removes the label. With reset, it first restores the
 // labels that the node was started with.
 func (c *Client) LabelNode(ctx context.Context, name string, labels map[string]*string, reset bool) error {
-	query := url.Values{}
-	if reset {
-		query.Set("forget", "true")
-	}
+	query := flagQuery("forget", reset)
 	return c.exec(ctx, request{
 		method: http.MethodPost, path: nodePath(name) + "/labels", query: query, json: labels, idempotent: true,
 	})
@@ -98,11 +95,11 @@ func (c *Client) LabelNode(ctx context.Context, name string, labels map[string]*
 
 func nodePath(name string) string { return "/nodes/" + url.PathEscape(name) }
 
-func forceQuery(force bool) url.Values {
-	if !force {
+func flagQuery(name string, isSet bool) url.Values {
+	if !isSet {
 		return url.Values{}
 	}
-	return url.Values{"force": {"true"}}
+	return url.Values{name: {"true"}}
 }
 
 // StepDown moves leadership to another node and returns the name of that node.

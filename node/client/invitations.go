@@ -28,7 +28,7 @@ func (c *Client) RevokeInvitation(ctx context.Context, id string) error {
 // RemoveNodeWithReport is RemoveNode. For an invited node, it also says what has ended with it.
 func (c *Client) RemoveNodeWithReport(ctx context.Context, name string, force bool) (report string, err error) {
 	removed, _, err := call[wire.RemovedNode](ctx, c, request{
-		method: http.MethodDelete, path: nodePath(name), query: forceQuery(force),
+		method: http.MethodDelete, path: nodePath(name), query: flagQuery("force", force),
 	})
 	if err != nil {
 		return "", err
