@@ -4,12 +4,9 @@
 package client
 
 import (
-	"crypto/sha256"
 	"embed"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -44,11 +41,7 @@ const SpreadSite = folder + "/_spread/site"
 // Keep writes files into a folder in dir, unless that exists, and returns its path. Its name is the prefix and a hash
 // of the files.
 func Keep(dir, prefix string, files map[string][]byte) (string, error) {
-	sum := sha256.New()
-	for _, path := range slices.Sorted(maps.Keys(files)) {
-		fmt.Fprintf(sum, "%s %d\n%s", path, len(files[path]), files[path])
-	}
-	kept := filepath.Join(dir, prefix+"-"+hex.EncodeToString(sum.Sum(nil)[:6]))
+	kept := filepath.Join(dir, prefix+"-"+hashOf(files)[:12])
 	if _, err := os.Stat(kept); err == nil {
 		return kept, nil
 	}

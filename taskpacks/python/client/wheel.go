@@ -71,7 +71,7 @@ func NewWheelAs(version string, stubs []byte, changed uint64) (*Wheel, error) {
 	tags := wheelTags
 	if stubs != nil {
 		files[stubsFile] = stubs
-		build := fmt.Sprint(changed) + hashOf(files)
+		build := fmt.Sprint(changed) + "h" + hashOf(files)[:8] // the letter separates the hash from the number
 		name, tags = name+"-"+build, tags+"Build: "+build+"\n"
 	}
 	files[info+"METADATA"] = []byte("Metadata-Version: 2.1\nName: pytasks\nVersion: " + version +
@@ -86,14 +86,13 @@ func NewWheelAs(version string, stubs []byte, changed uint64) (*Wheel, error) {
 	return &Wheel{Name: name + "-py3-none-any.whl", Content: content, SHA256: hex.EncodeToString(sum[:])}, nil
 }
 
-// hashOf returns a short hash of some files. It begins with a letter, which separates it from the
-// number before it.
+// hashOf returns a hash of some files, in hexadecimal digits.
 func hashOf(files map[string][]byte) string {
 	sum := sha256.New()
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		fmt.Fprintf(sum, "%s %d\n%s", path, len(files[path]), files[path])
 	}
-	return "h" + hex.EncodeToString(sum.Sum(nil)[:4])
+	return hex.EncodeToString(sum.Sum(nil))
 }
 
 // archive returns a zip file with these files and a list of them, which is the file record, unless
