@@ -106,10 +106,7 @@ var (
 		lastEventParam, afterParam, eventWaitParam,
 		rest.Text("since", "Start with the events since this time: RFC 3339, or how long ago it was (`1h`). "+
 			"The default is now."),
-		{
-			Name: "status", In: openapi.InQuery, Doc: "Only changes to one of these statuses.", Many: true,
-			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
-		},
+		rest.StatusParam("Only changes to one of these statuses."),
 		rest.Text("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack."),
 		rest.Text("tag", "Only tasks with this tag."),
 		rest.Text("owner", "Only tasks and workflows of this user."),

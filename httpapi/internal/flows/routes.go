@@ -74,10 +74,7 @@ const workflowDoc = "A step waits for the steps in `after`, and for those that i
 var (
 	resultsParam       = rest.InQuery("results", "`false` leaves out the results.", `{"type":"boolean","default":true}`)
 	listWorkflowParams = []openapi.Param{
-		{
-			Name: "status", In: openapi.InQuery, Doc: "Only workflows with one of these statuses.", Many: true,
-			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
-		},
+		rest.StatusParam("Only workflows with one of these statuses."),
 		rest.Text("id", "Only workflows whose id begins with this."),
 		rest.Text("name", "Only workflows with this name."),
 		rest.Text("owner", "Only workflows of this user."),

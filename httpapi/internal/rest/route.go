@@ -139,6 +139,12 @@ func Repeatable(name, doc string) openapi.Param {
 	return openapi.Param{Name: name, In: openapi.InQuery, Doc: doc, Schema: StringSchema, Many: true}
 }
 
+// StatusParam returns the query parameter status, which can occur several times.
+func StatusParam(doc string) openapi.Param {
+	schema := openapi.MustParse(wire.Status("").JSONSchema())
+	return openapi.Param{Name: "status", In: openapi.InQuery, Doc: doc, Schema: schema, Many: true}
+}
+
 // LimitParam returns the parameter for the length of a page.
 func LimitParam(most, normal int) openapi.Param {
 	return InQuery("limit", "", fmt.Sprintf(`{"type":"integer","minimum":1,"maximum":%d,"default":%d}`, most, normal))

@@ -346,10 +346,7 @@ var (
 	// filterParams select tasks.
 	filterParams = []openapi.Param{
 		rest.Text("id", "Only tasks whose id begins with this."),
-		{
-			Name: "status", In: openapi.InQuery, Doc: "Only tasks with one of these statuses.", Many: true,
-			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
-		},
+		rest.StatusParam("Only tasks with one of these statuses."),
 		rest.Text("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack."),
 		rest.Text("tag", "Only tasks with this tag."),
 		rest.Text("owner", "Only tasks of this user."),
