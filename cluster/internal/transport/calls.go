@@ -141,7 +141,7 @@ func (t *Transport) link(ctx context.Context, id string) (*rpc.Client, error) {
 // triggered it gives up, because others may also be waiting for it.
 func (t *Transport) dial(id, addr string, slot *linkSlot) {
 	ctx, cancel := context.WithTimeout(t.Life, DialTimeout)
-	conn, r, _, err := t.dialNode(ctx, wire.ProtoCall, id, addr)
+	conn, r, err := t.dialNode(ctx, wire.ProtoCall, id, addr)
 	cancel()
 	var client *rpc.Client
 	if err == nil {

@@ -260,17 +260,15 @@ func VisitorTLS(authority [32]byte) *tls.Config {
 const DialTimeout = 3 * time.Second
 
 // dialNode calls dialOnce and records in the peer list whether the node answered.
-func (t *Transport) dialNode(ctx context.Context, proto byte, expect, addr string) (
-	net.Conn, *bufio.Reader, wire.Hello, error,
-) {
-	conn, r, h, err := t.dialOnce(ctx, proto, expect, addr)
+func (t *Transport) dialNode(ctx context.Context, proto byte, expect, addr string) (net.Conn, *bufio.Reader, error) {
+	conn, r, _, err := t.dialOnce(ctx, proto, expect, addr)
 	switch {
 	case err == nil:
 		t.Peers.MarkAnswered(expect, "")
 	case (errors.Is(err, wire.ErrRefused) || errors.Is(err, wire.ErrReplaced)) && t.Peers.Get(expect).Alive:
 		t.Life.Go(func() { t.Hooks.OnRefused(expect) }) // takes too long for the caller
 	}
-	return conn, r, h, err
+	return conn, r, err
 }
 
 // dialOnce connects to a node and exchanges hellos. ctx must have a deadline, which covers both.
@@ -371,7 +369,7 @@ func (t *Transport) DialTunnel(ctx context.Context, id string) (net.Conn, error)
 func (t *Transport) DialRaft(id, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(t.Life, DialTimeout)
 	defer cancel()
-	conn, r, _, err := t.dialNode(ctx, wire.ProtoRaft, id, addr)
+	conn, r, err := t.dialNode(ctx, wire.ProtoRaft, id, addr)
 	if err != nil {
 		return nil, err
 	}
