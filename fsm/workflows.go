@@ -74,10 +74,8 @@ func validStep(s *NewStep, position int) bool {
 	if s.Step == nil || s.Task == nil || len(s.Step.Name) > record.MaxNameLen || !validStepCache(s.Step.Cache) {
 		return false
 	}
-	for _, earlier := range s.Step.After {
-		if int(earlier) >= position {
-			return false
-		}
+	if slices.ContainsFunc(s.Step.After, func(earlier uint32) bool { return int(earlier) >= position }) {
+		return false
 	}
 	n := s.Task
 	return n.CustomId == "" && n.DelayMs == 0 && n.EtaMs == 0 && n.NodeBoot == nil && validInput(n) && validNeeds(n) &&

@@ -137,10 +137,7 @@ func (m *membership) Run(ctx context.Context) error {
 		case <-m.packs.NodePacksChanged():
 			packsChanged = true
 		case <-m.exec.ProgressChanged(): // report it soon, but not every single step
-			select {
-			case <-time.After(progressPause):
-			case <-m.exec.LendingChanged():
-			case <-ctx.Done():
+			if !loops.WaitEither(ctx, time.After(progressPause), m.exec.LendingChanged()) {
 				return nil
 			}
 		case <-m.exec.LendingChanged(): // the leader may have tasks for these CPUs

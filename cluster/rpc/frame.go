@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -265,9 +266,7 @@ func (w *frameWriter) writeStep(part []byte) (int, error) {
 // fail closes the connection. Later sends return err.
 func (w *frameWriter) fail(err error) {
 	w.mu.Lock()
-	if w.err == nil {
-		w.err = err
-	}
+	w.err = cmp.Or(w.err, err)
 	w.room.Broadcast()
 	w.mu.Unlock()
 	w.conn.Close()

@@ -136,8 +136,7 @@ func addStep(v *Event, step *fsm.StepRef, from Records) {
 		v.Step = w.Steps[step.Step].Name
 	}
 	if step.Part > 0 {
-		part := int(step.Part) - 1
-		v.Part = &part
+		v.Part = new(int(step.Part) - 1)
 	}
 }
 

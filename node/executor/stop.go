@@ -152,10 +152,7 @@ func (e *Executor) Drain(ctx context.Context) (running []string) {
 	e.RequeueWaiting()
 	e.AnnounceStop()
 	idle := e.Idle()
-	if idle == nil {
-		return nil
-	}
-	if loops.Wait(ctx, idle) {
+	if idle == nil || loops.Wait(ctx, idle) {
 		return nil
 	}
 	grace := drainGrace

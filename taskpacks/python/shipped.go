@@ -198,9 +198,8 @@ func (s *shipment) unpack(ctx context.Context, parts []*taskpacks.Part) ([]layer
 			dir, err := s.o.Shipments.unpack(ctx, s.lease, part{p.SHA256, p.Size, p.Format, open})
 			l := layer{Part: p, dir: dir}
 			if err == nil && p.Format != taskpacks.FormatTar {
-				copied := *p
-				l.Part = &copied
-				copied.Moved, l.prefixes, err = published.Moved(dir)
+				l.Part = new(*p)
+				l.Moved, l.prefixes, err = published.Moved(dir)
 			}
 			if layers[i] = []layer{l}; err == nil && len(p.Files) > 0 {
 				dir, err = s.o.Shipments.addFiles(ctx, s.lease, s.o.Parts, p.Files)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -141,10 +142,7 @@ func (p *Plan) planView(a *Access) {
 	}
 	for _, path := range slices.Concat(v.Needed, a.Read, a.Write) {
 		real, links, _ := follow(path)
-		v.Needed = append(v.Needed, real)
-		for link := range links {
-			v.Needed = append(v.Needed, link)
-		}
+		v.Needed = slices.AppendSeq(append(v.Needed, real), maps.Keys(links))
 	}
 	slices.Sort(v.Needed)
 	v.Needed = slices.Compact(v.Needed)

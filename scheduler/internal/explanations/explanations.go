@@ -422,10 +422,8 @@ func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {
 	if live == nil {
 		return "no live node has " + andList(strings.Split(where, ","))
 	}
-	for _, n := range live {
-		if needs.FitsIn(n.Capacity()) {
-			return ""
-		}
+	if slices.ContainsFunc(live, func(n *fsm.Node) bool { return needs.FitsIn(n.Capacity()) }) {
+		return ""
 	}
 	among := ""
 	if where != "" {

@@ -67,8 +67,7 @@ adds them again, with their old tasks. They get a new password, and only the per
 // notNil returns a list for a client.UserChange. It turns nil into an empty list, which
 // removes all items.
 func notNil(items []string) *[]string {
-	all := append([]string{}, items...)
-	return &all
+	return new(append([]string{}, items...))
 }
 
 func (c *CLI) userListCommand() *cobra.Command {
