@@ -413,13 +413,10 @@ func invitedFor(n *fsm.Node, queue fsm.QueueKey, task *fsm.Task) string {
 // WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""
 // if one could.
 func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {
-	var live []*fsm.Node // with the labels
-	for _, n := range nodes {
-		if !n.Down && !n.Gone && (where == "" || placement.HasLabels(n.AllLabels(), where)) {
-			live = append(live, n)
-		}
-	}
-	if live == nil {
+	live := slices.DeleteFunc(slices.Clone(nodes), func(n *fsm.Node) bool { // with the labels
+		return n.Down || n.Gone || where != "" && !placement.HasLabels(n.AllLabels(), where)
+	})
+	if len(live) == 0 {
 		return "no live node has " + andList(strings.Split(where, ","))
 	}
 	if slices.ContainsFunc(live, func(n *fsm.Node) bool { return needs.FitsIn(n.Capacity()) }) {
@@ -512,13 +509,9 @@ func formatLack(needs, has fsm.Amounts) string {
 	return andList(parts)
 }
 
-func missingLabels(labels map[string]string, where string) (missing []string) {
-	for label := range strings.SplitSeq(where, ",") {
-		if !placement.HasLabels(labels, label) {
-			missing = append(missing, label)
-		}
-	}
-	return missing
+func missingLabels(labels map[string]string, where string) []string {
+	has := func(label string) bool { return placement.HasLabels(labels, label) }
+	return slices.DeleteFunc(strings.Split(where, ","), has)
 }
 
 // andList joins texts: "a", "a and b", "a, b and c".
