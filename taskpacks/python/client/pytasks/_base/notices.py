@@ -22,7 +22,7 @@ def tell(text: str) -> None:
         print("pytasks: " + text, file=sys.stderr)
 
 
-def untold(record: str, subjects: list[str]) -> list[str]:
+def untold(record: str, subjects: list[str], remembers_others: bool = True) -> list[str]:
     """Returns the subjects of a notice that no earlier program has passed with the same record, a file in the cache."""
     known: list[str] = []
     with contextlib.suppress(OSError, ValueError), open(record) as file:
@@ -32,7 +32,7 @@ def untold(record: str, subjects: list[str]) -> list[str]:
         if new:
             os.makedirs(os.path.dirname(record), 0o700, exist_ok=True)
             with open(record, "w") as file:
-                json.dump(known + new, file)
+                json.dump(known + new if remembers_others else subjects, file)
         elif known:
             os.utime(record)  # the cache forgets what is not used
     return new

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gzip
+import hashlib
 import io
 import json
 import os
@@ -15,6 +16,8 @@ from pathlib import Path
 from typing import Any, Callable
 
 from .._base import conventions
+from .._environment.parts import cache_folder
+from .._base.notices import untold
 from .._source import application
 from .._transport.command_line import Proxy, answer, serve
 from .._source.imports import Files
@@ -85,7 +88,9 @@ class Command:
         if cluster.is_old and program.is_command:
             raise ValueError("commands get your environment only on cluster level %d; finish the upgrade, or add"
                              " --environment nodes" % LEVEL)
-        print("pytasks: using " + python, file=sys.stderr, flush=True)
+        record = os.path.join(cache_folder("folders"), hashlib.sha256(os.fsencode(source)).hexdigest()[:32] + ".python")
+        if untold(record, [python], remembers_others=False):
+            print("pytasks: using " + python, file=sys.stderr, flush=True)
         self.environment = Environment(
             program if is_local else None, cluster, source if os.path.isdir(source) else os.path.dirname(source))
         manifest = self.environment.manifest
