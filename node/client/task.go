@@ -368,7 +368,9 @@ func (c *Client) CopySaved(ctx context.Context, id, path string, skip int64, w i
 	return c.copyFrom(ctx, taskPath(id)+"/saved", url.Values{"path": {path}}, skip, w)
 }
 
-func (c *Client) copyFrom(ctx context.Context, path string, query url.Values, skip int64, w io.Writer) (written int64, err error) {
+func (c *Client) copyFrom(
+	ctx context.Context, path string, query url.Values, skip int64, w io.Writer,
+) (written int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(fileStall, func() { cancel(fmt.Errorf("received nothing for %s", fileStall)) })

@@ -115,7 +115,8 @@ func (s *submitted) inherit(ctx context.Context) error {
 	case len(s.call.Earlier) == 0:
 		return nil
 	case s.folder == nil:
-		return taskpacks.Permanent(errors.New("this one uses its folder in place; attach to their runs there, and submit again without --after"))
+		return taskpacks.Permanent(errors.New("this one uses its folder in place; " +
+			"attach to their runs there, and submit again without --after"))
 	}
 	return s.folder.Inherit(ctx, s.call.Earlier)
 }

@@ -96,7 +96,7 @@ func (h *heir) join(now, e *entry, oldSize int64, in *saveReader) error {
 	}
 	defer file.Close()
 	if head, _ := io.ReadAll(io.LimitReader(file, int64(len(optunaJournal)))); string(head) == optunaJournal {
-		return fmt.Errorf("two of them have added trials to %.200q; give each its own file, or use pytasks.optuna.Storage", e.path)
+		return fmt.Errorf("two of them have added trials to %.200q; use pytasks.optuna.Storage", e.path)
 	}
 	e.mode, e.size = now.mode, now.size+e.size-oldSize
 	err = in.blocks(e, func(b block, content []byte) error {

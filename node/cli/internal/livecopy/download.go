@@ -25,7 +25,8 @@ func isSame(a, b wire.ProgramBlock) bool { return a.SHA256 == b.SHA256 }
 // hasGrown reports whether a file may only have got a new end. The hash of a block decides when that has arrived.
 func hasGrown(old copied, f wire.ProgramFile) bool {
 	whole := max(0, len(old.Blocks)-1)
-	return old.Local != "" && f.Size > old.Size && len(f.Blocks) > whole && slices.EqualFunc(old.Blocks[:whole], f.Blocks[:whole], isSame)
+	return old.Local != "" && f.Size > old.Size && len(f.Blocks) > whole &&
+		slices.EqualFunc(old.Blocks[:whole], f.Blocks[:whole], isSame)
 }
 
 // download brings a file up to date. One that has grown stays the same file, because TensorBoard and tail keep it open.

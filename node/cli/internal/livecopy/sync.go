@@ -34,7 +34,8 @@ func (c *Copy) Follow(ctx context.Context, ended <-chan struct{}) {
 	defer large.Wait()
 	for digest, isLast := "", false; ctx.Err() == nil; {
 		err := c.readList(ctx, &list, &digest)
-		if _, gone := os.Stat(filepath.Join(c.names.Dir, recordFile)); gone != nil && err == nil { // the user has deleted the copy
+		// The user may have deleted the copy.
+		if _, gone := os.Stat(filepath.Join(c.names.Dir, recordFile)); gone != nil && err == nil {
 			large.Wait()
 			if _, err = c.open(); err != nil {
 				c.report(ctx, err, true)

@@ -34,9 +34,10 @@ into a new folder with the name of the run.`,
 	cmd.Flags().StringVar(&cfg.Folder.Path, "folder", "",
 		"put the files into this folder (default: the one that was submitted if you are in it, or the working directory)")
 	live := cmd.Flags().String("live", "", "meanwhile, keep a copy of each program's files up to date in `DIR`/NAME")
-	attach := c.withRuns(cmd, new(string), isSubmitted, func(ctx context.Context, api *client.Client, runs []wire.Run) (err error) {
+	attach := func(ctx context.Context, api *client.Client, runs []wire.Run) (err error) {
 		if i := slices.IndexFunc(runs, func(r wire.Run) bool { return !isSubmitted(r) }); i >= 0 {
-			return fmt.Errorf("the run %s was not made by `pytasks submit`; to get its results, start its program again", runs[i].Name)
+			return fmt.Errorf("the run %s was not made by `pytasks submit`; to get its results, start its program again",
+				runs[i].Name)
 		}
 		if cfg.Dir, err = workingDir(); err != nil {
 			return fmt.Errorf("find the working directory: %w", err)
@@ -45,9 +46,10 @@ into a new folder with the name of the run.`,
 		return c.runExec(ctx, cfg, func(ctx context.Context, cfg execrun.Config) (int, error) {
 			return execrun.Attach(ctx, cfg, runs, *live)
 		})
-	}).RunE
+	}
+	run := c.withRuns(cmd, new(string), isSubmitted, attach).RunE
 	return passStatus(cmd, func(cmd *cobra.Command, args []string) error {
-		err := attach(cmd, args)
+		err := run(cmd, args)
 		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == wire.CodeNotFound {
 			refused.Message += " Only its owner can attach to a run."
 		}

@@ -51,7 +51,9 @@ func (c commands) withRuns(
 
 // findRuns returns the runs that some words name, each once. A word that is no name may be a pattern, which stands for the
 // matching runs that fit. If fits is nil, there are no patterns. An empty owner means the caller.
-func findRuns(ctx context.Context, api *client.Client, owner string, words []string, fits func(wire.Run) bool) (runs []wire.Run, err error) {
+func findRuns(
+	ctx context.Context, api *client.Client, owner string, words []string, fits func(wire.Run) bool,
+) (runs []wire.Run, err error) {
 	for _, word := range words {
 		if !isRunName(word) {
 			return nil, console.Usagef("%q is not the name of a run", word)
@@ -91,7 +93,7 @@ func matchRuns(ctx context.Context, api *client.Client, owner, pattern string, f
 	case list.More:
 		return nil, fmt.Errorf("%q may match more than %d runs; use a longer pattern, or names", pattern, maxMatches)
 	case len(runs) == 0:
-		return nil, fmt.Errorf("%q matches no run, or only those that this command does not apply to; see `pytasks runs`", pattern)
+		return nil, fmt.Errorf("%q matches no run that this command applies to; see `pytasks runs`", pattern)
 	}
 	slices.SortFunc(runs, func(a, b wire.Run) int { return a.StartedAt.Compare(b.StartedAt) })
 	return runs, nil
@@ -109,7 +111,8 @@ func (c commands) followPrograms(ctx context.Context, api *client.Client, task *
 	for _, word := range task.After {
 		if t, err := api.Task(ctx, word, 0); err == nil {
 			if ids = append(ids, word); t.Program {
-				c.Warn("with the id of a task, the program gets none of its files; for those, write --after " + cmdline.Quote(t.Run))
+				c.Warn("with the id of a task, the program gets none of its files; for those, write --after " +
+					cmdline.Quote(t.Run))
 			}
 			continue
 		}
@@ -121,11 +124,12 @@ func (c commands) followPrograms(ctx context.Context, api *client.Client, task *
 			t, err := api.Task(ctx, r.Program, 0)
 			switch {
 			case r.Command == "":
-				return fmt.Errorf("--after needs a run whose last start was `pytasks submit`, on upgraded nodes; %s is none", r.Name)
+				return fmt.Errorf("--after %s: its last start must be `pytasks submit`, on upgraded nodes", r.Name)
 			case err != nil:
 				return fmt.Errorf("--after %s: %w", r.Name, err)
 			case t.Finished() && t.Status != "SUCCESS":
-				return fmt.Errorf("--after: %s has not succeeded; `pytasks runs attach %s` says why", r.Name, cmdline.Quote(r.Name))
+				return fmt.Errorf("--after: %s has not succeeded; `pytasks runs attach %s` says why",
+					r.Name, cmdline.Quote(r.Name))
 			}
 			for _, id := range append(t.Inputs, t.ID) {
 				if !slices.Contains(task.Inputs, any(id)) {

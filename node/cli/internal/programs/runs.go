@@ -232,7 +232,8 @@ are cancelled, too, and the program stops with an error. A pattern stands for th
 		for i, answer := range answers {
 			if answer != nil {
 				total.Cancelled += answer.Cancelled
-				text += fmt.Sprintf("cancelled %s, with %s\n", term.Printable(runs[i].Name), console.Plural(answer.Cancelled, "task"))
+				text += fmt.Sprintf("cancelled %s, with %s\n", term.Printable(runs[i].Name),
+					console.Plural(answer.Cancelled, "task"))
 			}
 		}
 		if text == "" {
