@@ -43,7 +43,9 @@ type ProgramFiles struct {
 	Count int           `json:"count"`
 	Bytes int64         `json:"bytes"`
 	Files []ProgramFile `json:"files,omitempty"` // the MaxProgramFiles newest ones, by path
-	Parts []File        `json:"parts,omitempty"` // the pieces of the stream that has their content; not in saves of 0.5.0
+	// Blocks has their content by path, as places in the stream that Parts are the pieces of. Saves of 0.5.0 lack both.
+	Blocks map[string][]ProgramBlock `json:"blocks,omitempty"`
+	Parts  []File                    `json:"parts,omitempty"`
 	// Sample has some files of the submitted folder, by which a copy of that can be recognized. Size and SHA256 are those
 	// of each file's first block.
 	Sample []ProgramFile `json:"sample,omitempty"`
@@ -55,8 +57,7 @@ type ProgramFile struct {
 	Size   int64  `json:"size"`
 	SHA256 string `json:"sha256,omitempty"`
 
-	Modified time.Time      `json:"modified,omitzero"`
-	Blocks   []ProgramBlock `json:"blocks,omitempty"`
+	Modified time.Time `json:"modified,omitzero"`
 }
 
 // ProgramBlock is up to 4 MiB of a ProgramFile.

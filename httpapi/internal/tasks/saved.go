@@ -54,7 +54,7 @@ func (a *API) savedFile(c *rest.Call) (any, error) {
 			"`pytasks runs attach` brings all files when the program has ended.", name)
 	}
 	stored, file := slices.Concat(t.ResultFiles, t.Saved.GetFiles()), list.Files[i]
-	content := &savedContent{blocks: file.Blocks, parts: list.Parts, opened: map[int]io.ReadSeekCloser{}}
+	content := &savedContent{blocks: list.Blocks[name], parts: list.Parts, opened: map[int]io.ReadSeekCloser{}}
 	content.open = func(part wire.File) (io.ReadSeekCloser, error) {
 		if f := findFile(stored, part.SHA256); f != nil { // an invited node may have written the list
 			return a.Files.OpenFile(c.Request.Context(), f.Blob)
@@ -63,7 +63,7 @@ func (a *API) savedFile(c *rest.Call) (any, error) {
 	}
 	defer content.close()
 	sum := sha256.New()
-	for _, b := range file.Blocks {
+	for _, b := range content.blocks {
 		sum.Write([]byte(b.SHA256))
 	}
 	name = taskpacks.CleanFileName(path.Base(name))

@@ -22,7 +22,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -241,10 +240,10 @@ type changesWriter struct {
 	sources map[Hash]source   // the blocks that these paths had before, so that a renamed file need not travel
 	entries map[string]*entry // what they have now
 
-	order     []string           // the keys of marks
-	program   *programHead       // nil unless it writes a save
-	listed    []wire.ProgramFile // the files of a save
-	rest      func() error       // writes what follows the paths in order; may be nil
+	order     []string     // the keys of marks
+	program   *programHead // nil unless it writes a save
+	listed    []listedFile // of a save
+	rest      func() error // writes what follows the paths in order; may be nil
 	isResumed bool
 	isKept    bool // a named run may need the changes weeks later, so they refer to nothing that only this node has
 }

@@ -21,27 +21,35 @@ func (c *counter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+type listedFile struct {
+	wire.ProgramFile
+	blocks []wire.ProgramBlock
+}
+
 func (w *changesWriter) listFile(e *entry) {
-	w.listed = append(w.listed, wire.ProgramFile{Path: e.path, Size: e.size, Modified: time.Unix(0, e.mtime).UTC()})
+	f := wire.ProgramFile{Path: e.path, Size: e.size, Modified: time.Unix(0, e.mtime).UTC()}
+	w.listed = append(w.listed, listedFile{ProgramFile: f})
 }
 
 // listBlock notes that a block of the last file comes next in the stream.
 func (w *changesWriter) listBlock(b block) {
 	file, offset := &w.listed[len(w.listed)-1], int64(w.flushed)+int64(w.out.Buffered())
-	file.Blocks = append(file.Blocks, wire.ProgramBlock{SHA256: b.hash.String(), Size: b.size, Offset: offset})
+	file.blocks = append(file.blocks, wire.ProgramBlock{SHA256: b.hash.String(), Size: b.size, Offset: offset})
 }
 
 // list describes a save that has been written.
 func (w *changesWriter) list(parts []taskpacks.File) *wire.ProgramFiles {
 	v := w.tree.version
 	list := &wire.ProgramFiles{Root: w.tree.path, Dir: v.head.Dir, Sample: v.sample(), Count: len(w.listed)}
-	for _, f := range w.listed {
-		list.Bytes += f.Size
+	list.Blocks = map[string][]wire.ProgramBlock{}
+	for i, f := range w.listed {
+		if list.Bytes += f.Size; i >= len(w.listed)-wire.MaxProgramFiles { // the newest come last: see planSave
+			list.Files, list.Blocks[f.Path] = append(list.Files, f.ProgramFile), f.blocks
+		}
 	}
 	for _, f := range parts {
 		list.Parts = append(list.Parts, wire.File{SHA256: f.Digest, Name: f.Name, Size: f.Size})
 	}
-	list.Files = w.listed[max(0, len(w.listed)-wire.MaxProgramFiles):] // see planSave
 	slices.SortFunc(list.Files, func(a, b wire.ProgramFile) int { return strings.Compare(a.Path, b.Path) })
 	return list
 }

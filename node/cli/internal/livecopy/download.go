@@ -23,14 +23,14 @@ var errReplaced = errors.New("a later save has replaced a file during its downlo
 func isSame(a, b wire.ProgramBlock) bool { return a.SHA256 == b.SHA256 }
 
 // hasGrown reports whether a file may only have got a new end. The hash of a block decides when that has arrived.
-func hasGrown(old copied, f wire.ProgramFile) bool {
+func hasGrown(old copied, f saved) bool {
 	whole := max(0, len(old.Blocks)-1)
 	return old.Local != "" && f.Size > old.Size && len(f.Blocks) > whole &&
 		slices.EqualFunc(old.Blocks[:whole], f.Blocks[:whole], isSame)
 }
 
 // download brings a file up to date. One that has grown stays the same file, because TensorBoard and tail keep it open.
-func (c *Copy) download(ctx context.Context, f wire.ProgramFile, old copied) error {
+func (c *Copy) download(ctx context.Context, f saved, old copied) error {
 	if !c.isIntact(old) {
 		old.Blocks = nil
 	} else if hasGrown(old, f) {
@@ -62,7 +62,7 @@ func (c *Copy) download(ctx context.Context, f wire.ProgramFile, old copied) err
 
 // write writes the blocks of f to a file, which may be the old one, and returns how many that has then. It downloads only
 // what the old file lacks, and checks each block first.
-func (c *Copy) write(ctx context.Context, f wire.ProgramFile, old copied, name string) (done int, err error) {
+func (c *Copy) write(ctx context.Context, f saved, old copied, name string) (done int, err error) {
 	out, err := c.root.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o666)
 	if err != nil {
 		return 0, err

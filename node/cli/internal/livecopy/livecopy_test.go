@@ -54,11 +54,11 @@ func (n *node) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case strings.HasSuffix(r.URL.Path, "/files"):
 		fmt.Fprintf(w, `{"files":[{"$file":"%064d","name":%q}]}`, 1, wire.ProgramFilesName)
 	default:
-		list := wire.ProgramFiles{Count: len(n.listed), Parts: []wire.File{{}}}
+		list := wire.ProgramFiles{Count: len(n.listed), Parts: []wire.File{{}}, Blocks: map[string][]wire.ProgramBlock{}}
 		for path, content := range n.listed {
 			f := wire.ProgramFile{Path: path, Size: int64(len(content)), Modified: time.Unix(1e9, 0)}
 			for b := range slices.Chunk(content, testBlock) {
-				f.Blocks = append(f.Blocks, wire.ProgramBlock{SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), Size: int64(len(b))})
+				list.Blocks[path] = append(list.Blocks[path], wire.ProgramBlock{SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), Size: int64(len(b))})
 			}
 			list.Files = append(list.Files, f)
 		}

@@ -27,6 +27,12 @@ const (
 	largeSize, smallDownloads = 1 << 20, 8
 )
 
+// saved is a file of a save.
+type saved struct {
+	wire.ProgramFile
+	Blocks []wire.ProgramBlock
+}
+
 // Follow updates the copy until ended is closed, and then once more. It stops at once if ctx ends.
 func (c *Copy) Follow(ctx context.Context, ended <-chan struct{}) {
 	var list wire.ProgramFiles
@@ -95,9 +101,9 @@ func (c *Copy) readList(ctx context.Context, list *wire.ProgramFiles, digest *st
 
 // update removes and downloads what differs from a save. Unless it is the last time, large files may come later.
 func (c *Copy) update(ctx context.Context, list *wire.ProgramFiles, large *sync.WaitGroup, isLast bool) (err error) {
-	wanted := map[string]wire.ProgramFile{} // its random order gives each large file a turn
+	wanted := map[string]saved{} // its random order gives each large file a turn
 	for _, f := range list.Files {
-		wanted[f.Path] = f
+		wanted[f.Path] = saved{f, list.Blocks[f.Path]}
 	}
 	c.mu.Lock()
 	have, busy := maps.Clone(c.files), c.busy

@@ -45,7 +45,7 @@ export function program(view) {
 }
 
 // row offers a file. Its content only ever becomes text or the source of an <img>, where no script runs.
-function row(view, { path, size, modified, blocks, isNew }) {
+function row(view, { path, size, modified, isNew }) {
   const address = `task/${encodeURIComponent(view.run.program)}/saved` + queryText({ path });
   const name = path.split("/").pop(), picture = pictures[name.toLowerCase().match(/\.(png|jpe?g|gif|webp|svg|avif)$/)?.[1]];
   const opened = view.opened ??= new Map();
@@ -57,7 +57,7 @@ function row(view, { path, size, modified, blocks, isNew }) {
   ]);
   return h("details", { key: path, class: "saved", open: opened.get(path), ontoggle: toggle },
     h("summary", {}, h("span", { class: "breakable mono" }, path), " ", h("span", { class: "muted" }, bytes(size), modified && [", ", time(modified)])),
-    opened.get(path) && (view.files.parts ? h("div", { key: [modified, blocks?.at(-1).sha256].join() }, content())
+    opened.get(path) && (view.files.parts ? h("div", { key: [modified, size].join() }, content())
       : h("p", { class: "muted" }, "The program's node was too old to offer single files.")));
 }
 
