@@ -196,7 +196,6 @@ func TestValidate(t *testing.T) {
 		{"negative expect", func(c *Config) { c.BootstrapExpect = -1 }, []string{"--bootstrap-expect -1"}},
 		{"no CPUs", func(c *Config) { c.CPUs = 0 }, []string{"--cpus 0", "at least one"}},
 		{"negative CPUs", func(c *Config) { c.CPUs = -4 }, []string{"--cpus -4"}},
-		{"memory without a unit", func(c *Config) { c.Memory = 16 }, []string{"--memory 16", "16GB or 16MB"}},
 		{"negative memory", func(c *Config) { c.Memory = -1 }, []string{"--memory -1", "8GiB"}},
 		{"negative GPUs", func(c *Config) { c.GPUs = -1 }, []string{"--gpus -1"}},
 		{"even voters", func(c *Config) { c.MaxVoters = 4 }, []string{"--max-voters 4 is even", "3 or 5"}},

@@ -11,7 +11,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"pytasks/node/internal/yamlfile"
-	"pytasks/taskpacks/forms"
 )
 
 // Pools is a list of pools in YAML or JSON.
@@ -91,8 +90,6 @@ func (p *Pool) check() error {
 		return errors.New("set cpus to the number of CPUs of one machine, from 1 to 65536")
 	case p.Memory < 0 || p.GPUs < 0:
 		return errors.New("memory and gpus must not be negative")
-	case forms.CheckMemory(p.Memory) != nil:
-		return fmt.Errorf("memory %d %w", p.Memory, forms.CheckMemory(p.Memory))
 	case p.IdleExit < minIdleExit:
 		return fmt.Errorf("idle-exit is too short; use %s or more, such as 5m", minIdleExit)
 	case p.TimeLimit != 0 && p.TimeLimit < minTimeLimit:

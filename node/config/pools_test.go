@@ -66,7 +66,6 @@ func TestBadPools(t *testing.T) {
 		good + "  max: 2":                  `:6: pools: "max" is set twice`,
 		good + good:                        ":6: pools: two fleets have the name a",
 		good + "  memory: much":            `:6: pools: memory: "much"`,
-		good + "  memory: 16":              "16GB or 16MB",
 		good + "  gpus: [1]":               "write a single value",
 		good + "  labels: [eu]":            "labels: eu is not a label",
 		good + "  idle-exit: 0":            "idle-exit is too short",

@@ -14,7 +14,6 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/internal/local"
-	"pytasks/taskpacks/forms"
 )
 
 // minTaskMemory is the smallest memory limit for a task, in bytes. An interpreter needs about as
@@ -79,9 +78,6 @@ func (c *Config) checkNumbers() error {
 	}
 	if c.Memory < 0 {
 		return fmt.Errorf("--memory %d is negative; use a size such as 8GiB, or omit it to use what this machine has", c.Memory)
-	}
-	if err := forms.CheckMemory(c.Memory); err != nil {
-		return fmt.Errorf("--memory %d %w", c.Memory, err)
 	}
 	if c.GPUs < 0 {
 		return fmt.Errorf("--gpus %d is negative; use 0 for none, or omit it to use all of this machine", c.GPUs)

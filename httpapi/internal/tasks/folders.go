@@ -32,6 +32,10 @@ type Folders interface {
 	Commit(ctx context.Context, owner string, id [32]byte, head []byte, durable bool) (wire.FolderCommitted, error)
 	// ReadBlock returns a block of a user. The error may be fsm.ErrValueLost.
 	ReadBlock(ctx context.Context, owner string, version, hash [32]byte) ([]byte, error)
+}
+
+// folderExporter is an optional part of Folders. Without it, no task can be debugged with its folder.
+type folderExporter interface {
 	// Export writes a version of a user as a tar file. The error may be fsm.ErrValueLost or fsm.ErrInvalid.
 	Export(ctx context.Context, owner string, version [32]byte, w io.Writer) error
 }
@@ -161,10 +165,11 @@ func (a *API) readBlock(c *rest.Call) (any, error) {
 // The right to read a task is not enough, because a folder has much more than the call's arguments.
 func (a *API) taskFolder(c *rest.Call) (any, error) {
 	t, err := Visible(c, a.Tasks, c.Param("id"))
+	exporter, canExport := a.Folders.(folderExporter)
 	switch {
 	case err != nil:
 		return nil, err
-	case len(t.Folder) == 0 || a.Folders == nil:
+	case len(t.Folder) == 0 || !canExport:
 		return nil, problem.New(wire.CodeNotFound, "This task has no folder.")
 	case t.Owner != c.Caller.Sub:
 		return nil, problem.Forbidden("This task has a folder of another user, and only that user can download it.")
@@ -172,7 +177,7 @@ func (a *API) taskFolder(c *rest.Call) (any, error) {
 	c.ExtendDeadline(maxCommitTime) // this node may first have to fetch the version
 	out := c.Stream(rest.TypeBinary)
 	out.Buffered = true
-	return nil, a.Folders.Export(c.Request.Context(), t.Owner, [32]byte(t.Folder), out)
+	return nil, exporter.Export(c.Request.Context(), t.Owner, [32]byte(t.Folder), out)
 }
 
 func parseHash(text string) ([32]byte, error) {
