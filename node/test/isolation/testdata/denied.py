@@ -41,7 +41,8 @@ class Case(unittest.TestCase):
         return self.run_in_folder(source, os.environ["PYTASKS_BIN"], *args)
 
     def exec(self, command):
-        return self.cli("exec", "--shared", os.environ["NODE_FOLDER"], command)
+        said = self.cli("exec", "--shared", os.environ["NODE_FOLDER"], command)
+        return "".join(line for line in said.splitlines(True) if "commands get only the files" not in line)
 
     def check(self, expression, pattern):
         """Checks what a program prints whose call returns the expression."""
