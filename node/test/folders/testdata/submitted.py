@@ -45,12 +45,12 @@ class Submitting(Case):
     def submit(self, *args):
         return self.begin("submit", "--run", self.name, "--env", "WITNESS=%d" % self.witness.server_address[1], *args)
 
-    def script(self, functions: str, main: str) -> None:
+    def write_story(self, functions: str, main: str) -> None:
         main = textwrap.indent(textwrap.dedent(main), "    ")
         self.write({"story.py": PRELUDE + textwrap.dedent(functions) + "\nif __name__ == '__main__':\n" + main})
 
     def program(self, functions, main, *flags):
-        self.script(functions, main)
+        self.write_story(functions, main)
         return self.submit(*flags, "python", "story.py")
 
     def attach(self, status=0):
@@ -343,7 +343,7 @@ class Restarts(Submitting):
             (["--no-restart"], drain, 255, "FAILURE"),
         ]:
             self.setUp()
-            self.script("", "try: print(flush=True); time.sleep(100)\nexcept KeyboardInterrupt: pass")
+            self.write_story("", "try: print(flush=True); time.sleep(100)\nexcept KeyboardInterrupt: pass")
             command = self.submit(*flags, "python story.py; true")
             command.stdout.readline()
             stop()

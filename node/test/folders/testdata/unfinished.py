@@ -75,7 +75,7 @@ class Unfinished(Submitting):
                 self.setUp()
                 self.write({"run.sh": "python story.py\necho next"})
                 reached, _ = self.hold("halfway")
-                self.script(WORK, """
+                self.write_story(WORK, """
                     try:
                         with halfway():
                             meet("halfway")
@@ -115,7 +115,7 @@ class Unfinished(Submitting):
 
     def test_two_processes_that_update_one_file(self) -> None:
         reached, _ = self.hold("second")
-        self.script("", """
+        self.write_story("", """
             with open("table", "r+b", 0) as table:
                 table.write(b"N")
                 if sys.argv[1] == "first":
