@@ -81,6 +81,9 @@ type result struct {
 	stdout, stderr string
 }
 
+// noFolder is what the first command in each directory says.
+const noFolder = "pytasks: commands get only the files that they name; to send this whole folder, add --folder .\n"
+
 func (r result) String() string {
 	return fmt.Sprintf("status %d, stdout %.2000q, stderr %.2000q", r.status, r.stdout, r.stderr)
 }
@@ -96,7 +99,7 @@ func (u *user) run(stdin string, args ...string) result {
 	if err := cmd.Run(); cmd.ProcessState == nil {
 		u.t.Fatal(err)
 	}
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	return result{cmd.ProcessState.ExitCode(), stdout.String(), strings.Replace(stderr.String(), noFolder, "", 1)}
 }
 
 // want runs a command, and checks its status, its output, and a part of its standard error.
