@@ -44,7 +44,8 @@ func TestExecFromWindows(t *testing.T) {
 			t.Errorf("%q: got %q, want %q", args, got, output)
 		}
 	}
-	want("", `.\tool {} >out\{/.}.txt 2>NUL`, ":::", `data\*.csv`)
+	const firstTime = "pytasks: commands get only the files that they name; to send this whole folder, add --folder .\n"
+	want(firstTime, `.\tool {} >out\{/.}.txt 2>NUL`, ":::", `data\*.csv`)
 	wantFiles(laptop, map[string]string{"out/a.txt": "1\n2\n", "out/B.txt": "3\n4\n"})
 	want("aux 644 755\n", `echo aux $(stat -c %a data\a*.csv tool)`)
 	if out := laptop.Run("pytasks", "exec", "--overwrite", `echo new >>DATA\A.csv`); !strings.Contains(out, "runs undo") {
