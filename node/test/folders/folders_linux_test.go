@@ -170,7 +170,11 @@ func TestChainsOnEachMachine(t *testing.T) {
 	for _, m := range machines(t, translated, root, blindUser) {
 		t.Run(m.Name, func(t *testing.T) {
 			t.Parallel()
-			m.newCluster(t, 1).run(t, nil, "experiments.py", "Chains", "ChainRestarts")
+			chains := "Chains"
+			if m.IsBlind { // it cannot tell appends from other writes, so it refuses to join them
+				chains += ".test_a_fetched_chain_and_an_edit"
+			}
+			m.newCluster(t, 1).run(t, nil, "experiments.py", chains, "ChainRestarts")
 		})
 	}
 }
