@@ -57,13 +57,13 @@ func (t *Type) appendRules(dst []byte) []byte {
 	case KindUnion:
 		dst = append(dst, `"anyOf":[`...)
 		for i := range t.AnyOf {
-			dst = t.AnyOf[i].appendSchema(comma(dst, i))
+			dst = t.AnyOf[i].appendSchema(rawjson.AppendComma(dst, i))
 		}
 		return append(dst, ']')
 	case KindLiteral:
 		dst = append(dst, `"enum":[`...)
 		for i, value := range t.Values {
-			dst = append(comma(dst, i), value...)
+			dst = append(rawjson.AppendComma(dst, i), value...)
 		}
 		return append(dst, ']')
 	}
@@ -106,14 +106,14 @@ func appendFields(dst []byte, params []Param) []byte {
 			continue
 		}
 		n++
-		dst = append(append(comma(dst, n-1), rawjson.Quote(p.Name)...), ':', '{')
+		dst = append(append(rawjson.AppendComma(dst, n-1), rawjson.Quote(p.Name)...), ':', '{')
 		start := len(dst)
 		dst = p.Type.appendRules(dst)
 		if p.Default != nil {
-			dst = append(append(comma(dst, len(dst)-start), `"default":`...), p.Default...)
+			dst = append(append(rawjson.AppendComma(dst, len(dst)-start), `"default":`...), p.Default...)
 		}
 		if p.Variadic == VariadicArgs {
-			dst = append(comma(dst, len(dst)-start), `"x-variadic":true`...)
+			dst = append(rawjson.AppendComma(dst, len(dst)-start), `"x-variadic":true`...)
 		}
 		dst = append(dst, '}')
 	}
@@ -121,7 +121,7 @@ func appendFields(dst []byte, params []Param) []byte {
 	n = 0
 	for i := range params {
 		if params[i].Required && params[i].Variadic != VariadicKwargs {
-			dst = append(comma(dst, n), rawjson.Quote(params[i].Name)...)
+			dst = append(rawjson.AppendComma(dst, n), rawjson.Quote(params[i].Name)...)
 			n++
 		}
 	}
@@ -129,12 +129,4 @@ func appendFields(dst []byte, params []Param) []byte {
 		return others.appendSchema(append(dst, `],"additionalProperties":`...))
 	}
 	return append(dst, `],"additionalProperties":false`...)
-}
-
-// comma appends a comma unless the next element is the first one (n is 0).
-func comma(dst []byte, n int) []byte {
-	if n == 0 {
-		return dst
-	}
-	return append(dst, ',')
 }

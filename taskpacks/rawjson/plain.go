@@ -251,7 +251,7 @@ func appendReadable(dst, value []byte, depth int) []byte {
 	case '[':
 		dst = append(dst, opening...)
 		for element := range Elements(value) {
-			dst = appendReadable(appendComma(dst, n), element, depth-1)
+			dst = appendReadable(AppendComma(dst, n), element, depth-1)
 			n++
 		}
 		if n == 1 && closing == ")" {
@@ -261,7 +261,7 @@ func appendReadable(dst, value []byte, depth int) []byte {
 	case '{':
 		dst = append(dst, '{')
 		for key, member := range Members(value) {
-			dst = append(append(appendComma(dst, n), Quote(string(key))...), ':')
+			dst = append(append(AppendComma(dst, n), Quote(string(key))...), ':')
 			dst = appendReadable(dst, member, depth-1)
 			n++
 		}
@@ -286,8 +286,8 @@ func appendUnquoted(dst []byte, text string) []byte {
 	return append(dst, bytes.ReplaceAll(quoted[1:len(quoted)-1], []byte(`\"`), []byte(`"`))...)
 }
 
-// appendComma appends a comma unless the next element is the first one (n is 0).
-func appendComma(dst []byte, n int) []byte {
+// AppendComma appends a comma unless the next element is the first one (n is 0).
+func AppendComma(dst []byte, n int) []byte {
 	if n == 0 {
 		return dst
 	}

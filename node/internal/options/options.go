@@ -22,15 +22,12 @@ import (
 
 //go:generate go test ../../config -run TestOptionTypes -update
 
-// formerNames has the names that options had in earlier releases. They work wherever the current names do.
-var formerNames = map[string]string{"cpus": "slots", "data-dirs": "data-pool", "fleets": "pools"}
-
-// FormerName returns the name that an option had in an earlier release, or "".
-func FormerName(name string) string { return formerNames[name] }
+// FormerNames has the names that options had in earlier releases. They work wherever the current names do.
+var FormerNames = map[string]string{"cpus": "slots", "data-dirs": "data-pool", "fleets": "pools"}
 
 // CurrentName returns the name of an option that may have had another name in an earlier release.
 func CurrentName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-	for current, former := range formerNames {
+	for current, former := range FormerNames {
 		if name == former {
 			name = current
 		}
@@ -41,15 +38,15 @@ func CurrentName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 // StoredName returns the name that we write into files and send to other machines. It is that of 0.4.0, whose
 // programs may read it during an upgrade or after a rollback.
 func StoredName(name string) string {
-	if name == "cpus" || formerNames[name] == "" {
+	if name == "cpus" || FormerNames[name] == "" {
 		return name
 	}
-	return formerNames[name]
+	return FormerNames[name]
 }
 
 // SetTwice returns the error for an option that one place sets twice.
 func SetTwice(name string) error {
-	if former := formerNames[name]; former != "" {
+	if former := FormerNames[name]; former != "" {
 		return fmt.Errorf("%q is set twice (%q is its older name); keep one of the two", name, former)
 	}
 	return fmt.Errorf("%q is set twice; keep one of the two", name)

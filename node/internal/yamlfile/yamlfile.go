@@ -130,7 +130,7 @@ func (c *converter) value(n *yaml.Node, depth int) error {
 	case yaml.SequenceNode:
 		c.json = append(c.json, '[')
 		for i, item := range n.Content {
-			c.comma(i)
+			c.json = rawjson.AppendComma(c.json, i)
 			if err := c.value(item, depth+1); err != nil {
 				return err
 			}
@@ -143,7 +143,7 @@ func (c *converter) value(n *yaml.Node, depth int) error {
 		}
 		c.json = append(c.json, '{')
 		for i, m := range members {
-			c.comma(i)
+			c.json = rawjson.AppendComma(c.json, i)
 			c.json = append(append(c.json, rawjson.Quote(m.key)...), ':')
 			if err := c.value(m.value, depth+1); err != nil {
 				return err
@@ -156,12 +156,6 @@ func (c *converter) value(n *yaml.Node, depth int) error {
 		return err
 	}
 	return nil
-}
-
-func (c *converter) comma(i int) {
-	if i > 0 {
-		c.json = append(c.json, ',')
-	}
 }
 
 type member struct {

@@ -52,7 +52,7 @@ func TestGeneratedNodeOptions(t *testing.T) {
 			variables += ", or " + code(alias)
 		}
 		meaning, value := splitDefault(strings.Replace(f.Usage, " [$"+o.Env()+"]", "", 1))
-		if former := options.FormerName(o.Name); former != "" {
+		if former := options.FormerNames[o.Name]; former != "" {
 			meaning += ". Older name: --" + former
 		}
 		if value == "" && !reflect.ValueOf(o.Field).Elem().IsZero() {
