@@ -15,5 +15,13 @@ func TestPythonClientOnWindows(t *testing.T) {
 	if testing.Short() {
 		args = append(args, "quick")
 	}
-	harness.CheckContains(t, laptop.Run("python", args...), "failed: []")
+	// These tests close sockets that other threads use, so they are the ones that crash Wine.
+	out, err := laptop.Try("python", args...)
+	for tries := 1; err != nil && laptop.HasCrashed() && tries < 3; tries++ {
+		out, err = laptop.Try("python", args...)
+	}
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	harness.CheckContains(t, out, "failed: []")
 }

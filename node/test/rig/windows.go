@@ -109,6 +109,14 @@ func (l *Laptop) boot() context.Context {
 	return running
 }
 
+// HasCrashed reports whether the server of Wine has died, and has taken the last command with it. That of Wine 8 can
+// use a socket that another thread has closed. The next command starts a new server.
+func (l *Laptop) HasCrashed() bool {
+	l.booting.Lock()
+	defer l.booting.Unlock()
+	return l.server != nil && l.server.Err() != nil
+}
+
 // wineContext returns the context of a running server of Wine.
 func (l *Laptop) wineContext() context.Context {
 	l.T.Helper()
