@@ -38,11 +38,12 @@ const CommitVariable = "PYTASKS_COMMIT"
 
 // ProgramFiles lists the files that a submitted program has written in its folder.
 type ProgramFiles struct {
-	Root  string        `json:"root"` // the folder, on the machine that has submitted it
-	Dir   string        `json:"dir"`  // the working directory there
-	Count int           `json:"count"`
-	Bytes int64         `json:"bytes"`
-	Files []ProgramFile `json:"files,omitempty"` // the MaxProgramFiles newest ones, by path
+	Root    string        `json:"root"`               // the folder, on the machine that has submitted it
+	Dir     string        `json:"dir"`                // the working directory there
+	InPlace bool          `json:"in_place,omitempty"` // the program writes to Root itself; the list is empty
+	Count   int           `json:"count"`
+	Bytes   int64         `json:"bytes"`
+	Files   []ProgramFile `json:"files,omitempty"` // the MaxProgramFiles newest ones, by path
 	// Blocks has their content by path, as places in the stream that Parts are the pieces of. Saves of 0.5.0 lack both.
 	Blocks map[string][]ProgramBlock `json:"blocks,omitempty"`
 	Parts  []File                    `json:"parts,omitempty"`

@@ -111,12 +111,13 @@ func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p 
 }
 
 func (s *submitted) inherit(ctx context.Context) error {
+	isUnlike := func(save []taskpacks.File) bool { return (len(save) == 1) != (s.folder == nil) }
 	switch {
-	case len(s.call.Earlier) == 0:
+	case slices.ContainsFunc(s.call.Earlier, isUnlike): // of a folder in place, a save has only the list
+		return taskpacks.Permanent(errors.New("only some of the programs use their folder in place; " +
+			"attach to the earlier runs in that folder, and submit again without --after"))
+	case len(s.call.Earlier) == 0 || s.folder == nil:
 		return nil
-	case s.folder == nil:
-		return taskpacks.Permanent(errors.New("this one uses its folder in place; " +
-			"attach to their runs there, and submit again without --after"))
 	}
 	return s.folder.Inherit(ctx, s.call.Earlier)
 }
@@ -232,6 +233,8 @@ func (s *submitted) save(
 				clientFiles, err = s.saveFolder(ctx, state, pids, writes)
 			}
 		})
+	} else if inPlace, ok := s.call.Folder.(interface{ Changes() []taskpacks.File }); ok {
+		state.Newer = inPlace.Changes() // tells those who watch where the files are
 	}
 	took = time.Since(began)
 	if err != nil && (checkpoint != nil || time.Since(s.savedAt) < saveEvery) {

@@ -1,7 +1,10 @@
 package folders
 
 import (
+	"bytes"
+	"context"
 	"encoding/hex"
+	"encoding/json"
 	"slices"
 	"strings"
 	"time"
@@ -52,6 +55,17 @@ func (w *changesWriter) list(parts []taskpacks.File) *wire.ProgramFiles {
 	}
 	slices.SortFunc(list.Files, func(a, b wire.ProgramFile) int { return strings.Compare(a.Path, b.Path) })
 	return list
+}
+
+// saveList stores a list, and makes it and the parts of its save the changes of the attempt.
+func (u *Use) saveList(ctx context.Context, parts []taskpacks.File, list *wire.ProgramFiles) error {
+	_, call := useOf(ctx)
+	text, _ := json.Marshal(list) // cannot fail
+	file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
+	if err == nil {
+		u.changes = append(parts, file)
+	}
+	return err
 }
 
 // sampleSize is how many files stand for a folder. Pages are by the hash of a path, so the first ones are from all over it.

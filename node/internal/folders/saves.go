@@ -2,7 +2,6 @@ package folders
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -23,7 +22,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -88,12 +86,10 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 	if err != nil {
 		return nil, nil, asDiskFull(err)
 	}
-	text, _ := json.Marshal(w.list(files)) // cannot fail
-	file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
-	if err != nil {
+	if err := u.saveList(ctx, files, w.list(files)); err != nil {
 		return nil, nil, err
 	}
-	u.changes, u.savedState = append(files, file), state
+	u.savedState = state
 	return u.changes, aside, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
@@ -106,7 +107,10 @@ func (u *Use) WorkDir() string { return u.version.head.Dir }
 func (u *Use) NewCopy(ctx context.Context) (_ taskpacks.FolderCopy, err error) {
 	root, user := u.version.head.Root, u.shelf.store.cfg.Sandbox.NewTaskUser()
 	if u.version.head.Proof != "" {
-		return inPlace{Path: root, User: uint32(user)}, nil
+		if u.task.Program {
+			err = u.saveList(ctx, nil, &wire.ProgramFiles{Root: root, Dir: u.WorkDir(), InPlace: true})
+		}
+		return inPlace{Path: root, User: uint32(user)}, err
 	}
 	t := u.takeIdle(u.fits)
 	if t == nil {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -41,6 +42,7 @@ func TestFolderInPlace(t *testing.T) {
 	n := userNode.newNode(t, "default")
 	project, client := n.dir+"/disk/project", n.dir+"/client"
 	err := errors.Join(os.Chmod(n.dir, 0o755), os.MkdirAll(project, 0o755), os.Chmod(project, 0o777),
+		os.Chmod(n.dir+"/disk", 0o777),
 		os.WriteFile(project+"/job.py", []byte(inPlaceProgram), 0o644),
 		os.CopyFS(client+"/pytasks", os.DirFS(filepath.Join(harness.Repository(t), "taskpacks/python/client/pytasks"))))
 	if err != nil {
@@ -59,6 +61,7 @@ func TestFolderInPlace(t *testing.T) {
 		}
 		if want == "True" {
 			refusesToDebug(t, cmd.Env, project)
+			chainsInPlace(t, cmd)
 		}
 	}
 	if os.Geteuid() != 0 {
@@ -67,6 +70,41 @@ func TestFolderInPlace(t *testing.T) {
 	}
 	run(&syscall.Credential{Uid: ordinaryUser, Gid: ordinaryUser}, "True")
 	run(nil, "False")
+}
+
+// inPlaceChains submits programs after each other. Those with --data get a copy of the folder.
+const inPlaceChains = `exec 2>&1 </dev/null
+mkdir -p ../chains/data && cd ../chains && echo old > x && echo 1 > data/1
+submit() { "$0" submit --environment nodes --cpu 0.1 "$@"; echo "status $?"; }
+submit -d --run first 'until test -e go; do sleep 0.1; done; echo new > x' >/dev/null 2>&1
+submit -d --run same --after first 'echo "same sees $(cat x)"' >/dev/null 2>&1
+submit -d --run copy --after first --data data 'echo "copy sees $(cat x)"' >/dev/null 2>&1
+"$0" runs attach --live ../live first 2>&1 | { head -n 1; touch go; cat; }
+"$0" runs attach same
+"$0" runs attach copy
+submit --run copy --data data 'echo "then it sees $(cat x)"'
+submit -d --run second --data data 'echo newer > x' >/dev/null 2>&1
+submit --run last --after second 'echo "last sees $(cat x)"'
+"$0" runs attach second
+submit --run last 'echo "at last it sees $(cat x)"'
+cd .. && rm -r chains live`
+
+// chainsInPlace checks that no program starts with stale files if only it, or only the one that it follows, is in place.
+// It follows the advice, too. like is a command of a user whose folders are used in place.
+func chainsInPlace(t *testing.T, like *exec.Cmd) {
+	t.Helper()
+	cmd := exec.Command("sh", "-c", inPlaceChains, harness.Program(t))
+	cmd.Dir, cmd.SysProcAttr = like.Dir, like.SysProcAttr
+	cmd.Env = append(like.Env, "PYTASKS_CONTEXT=none", "PATH=/usr/bin:/bin")
+	out, err := cmd.CombinedOutput()
+	refusal := "only some of the programs use their folder in place"
+	want := strings.Join([]string{
+		`nothing to copy, because the program writes to \S+/chains itself`, "same sees new", refusal, "then it sees new\n",
+		refusal, "at last it sees newer",
+	}, "(?s:.*)")
+	if err != nil || !regexp.MustCompile(want).Match(out) || strings.Contains(string(out), "sees old") {
+		t.Errorf("the chains have ended with %v, and printed\n%s\nwant %s", err, out, want)
+	}
 }
 
 // refusesToDebug checks that `pytasks task debug` does not run the last call of look in its real folder.

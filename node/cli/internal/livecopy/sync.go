@@ -89,6 +89,8 @@ func (c *Copy) readList(ctx context.Context, list *wire.ProgramFiles, digest *st
 	switch {
 	case err != nil:
 		return err
+	case next.InPlace:
+		c.warn("--live has nothing to copy, because the program writes to " + next.Root + " itself; watch that folder")
 	case next.Parts == nil:
 		c.warn("--live gets no files, because the program's node is too old; upgrade it")
 		next.Files = nil

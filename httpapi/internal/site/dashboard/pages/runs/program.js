@@ -29,6 +29,9 @@ export async function loadFiles(view) {
 
 const quoted = (name) => (/^\w[\w.-]*$/.test(name) ? name : `-- '${name.replaceAll("'", "'\\''")}'`);
 
+const summary = (files) => (files.in_place ? `The program's files are in ${files.root}, which it uses in place.`
+  : `The program has written ${plural(files.count, "file")}, ${bytes(files.bytes)}.`);
+
 export function program(view) {
   const { page, run, files, newest, limit = moreFiles } = view;
   if (!run.program) return null;
@@ -37,7 +40,7 @@ export function program(view) {
   const actions = h("a", { href: "#task/" + encodeURIComponent(run.program) }, "Show the program's task");
   const showMore = () => { view.limit = limit + moreFiles; view.draw(); };
   return [programOutput(page, run.program), card("Files", { key: "files", actions },
-    h("p", {}, files ? `The program has written ${plural(files.count, "file")}, ${bytes(files.bytes)}.` : "No files are saved.",
+    h("p", {}, files ? summary(files) : "No files are saved.",
       files?.count > shown.length && ` These are the newest ${count(shown.length)}.`),
     shown.map((one) => row(view, one)),
     files && newest.length > limit && h("button", { class: "show-more", onclick: showMore }, "Show more"),
