@@ -27,6 +27,7 @@ type treeData struct {
 	roots   []string        // on the caller's machine
 	layouts []*layout       // the shared one for each root; nil while the tree is idle
 	places  []sandbox.Shown // likewise
+	points  []unix.Stat_t   // the empty folder for each mount in the tree
 	own     []*layout       // one for each root, at its place; nil unless a process has had no mounts
 }
 
@@ -50,9 +51,10 @@ func (t *tree) holdData(ctx context.Context) error {
 		return err
 	}
 	t.closeOwnData()
+	t.data.points = make([]unix.Stat_t, len(t.data.roots))
 	return errors.Join(err, t.placeData(func(i int, dir string) error {
 		if isInside(t.data.roots[i], t.path) {
-			return errors.Join(os.Mkdir(dir, 0o755), os.Chmod(dir, 0o755))
+			return errors.Join(os.Mkdir(dir, 0o755), os.Chmod(dir, 0o755), unix.Lstat(dir, &t.data.points[i]))
 		}
 		return os.Symlink(t.data.roots[i], dir) // for a working directory outside of the tree
 	}))
@@ -145,10 +147,10 @@ func (t *tree) checkData() error {
 	c := t.cursor()
 	defer c.close()
 	for i := range t.data.places {
-		isIntact := t.data.own == nil || t.data.own[i].isIntact()
+		isIntact, info := t.data.own == nil || t.data.own[i].isIntact(), new(unix.Stat_t)
 		if name, isInTree := strings.CutPrefix(t.data.roots[i], t.path+"/"); isInTree && t.data.own == nil {
-			kind, _ := c.stat(name, new(unix.Stat_t))
-			isIntact = kind == kindFolder
+			kind, _ := c.stat(name, info)
+			isIntact = kind == kindFolder && info.Ino == t.data.points[i].Ino // a mount moves with its parent
 		}
 		if !isIntact {
 			return fmt.Errorf("%s is in data=, but a call on this node has changed or moved it", t.data.roots[i])

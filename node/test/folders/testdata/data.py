@@ -8,7 +8,7 @@ from submitted import Submitting, setUpModule  # noqa: F401
 from support import DATA_DIRS, PRELUDE, ask, spoiled_files
 
 TRANSLATES = "translated" in os.environ["MACHINE"]
-IS_UNGUARDED = TRANSLATES and "blind" in os.environ["MACHINE"]
+IS_UNGUARDED = "blind" in os.environ["MACHINE"]
 FILES = {"../images/a.txt": "a", "../images/sub/b.txt": "b", "in/tables/t.txt": "t", "own.txt": "own"}
 
 
