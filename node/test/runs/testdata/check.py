@@ -400,7 +400,8 @@ class EachWay(Resumed, Cancel):
                 raise KeyboardInterrupt
             """))
         self.assertIn("Start the program again", self.start(self.name).communicate()[1])
-        self.assertCounts("SUCCESS", total=3, done=3)
+        until(lambda: api("GET", self.path())["status"] != "RUNNING")
+        self.assertCounts("STOPPED", total=3, done=3)
 
     def test_output_of_reused_calls(self):
         top = "import os\ndef say(n):\n    os.write(1, b'%d ' % n) if n % 3 else print(n)"
