@@ -73,7 +73,8 @@ func newStudy(t *testing.T) *study {
 	s.pytasks("up", "ann@a", "ann@b", "ann@c", "--shared", "/home/ann/gate")
 	second.Run("pytasks", "up", "ann@a", "ann@b", "ann@c")
 	first.Host.Delay(50 * time.Millisecond)
-	s.has(first.Run("sh", "-c", "cd study; python3 -m venv --without-pip .venv; "+
+	// The gate is a file on the nodes that changes, so by default no result would be reused.
+	s.has(first.Run("sh", "-c", "cd study; python3 -m venv --without-pip .venv; PYTASKS_REUSE=any "+
 		"pytasks submit --detach --run study --lost-after 15s python study.py"), "may go offline now")
 	first.Host.SwitchOff()
 	s.laptop = second
