@@ -49,7 +49,7 @@ class ScriptsTest(unittest.TestCase):
         self.addCleanup(sys.path.pop, 0)
 
     def write(self, name, text):
-        with open(name, "w") as file:
+        with open(name, "w", newline="") as file:
             file.write(text)
         importlib.invalidate_caches()
         self.addCleanup(sys.modules.pop, name[:-3], None)
