@@ -78,6 +78,7 @@ class Unfinished(Submitting):
                 self.write_story(WORK, """
                     try:
                         with halfway():
+                            time.sleep(0.2)  # a blind node cannot tell the last moment from one after the interrupt
                             meet("halfway")
                     finally:
                         write("final", "new")
