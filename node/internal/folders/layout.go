@@ -18,7 +18,7 @@ import (
 type layout struct {
 	data   *version     // the first one that has used it
 	parent *version     // the last version that has; guarded by the shelf's mu
-	user   sandbox.User // unless it is 0, only this one can enter; guarded by the shelf's mu
+	user   sandbox.User // unless it is 0, only this one can enter; constant while it has users
 	users  int          // guarded by the shelf's mu
 
 	mu    sync.Mutex // held while it is built or detached
@@ -39,8 +39,10 @@ func (sh *shelf) holdLayout(ctx context.Context, parent, data *version, user san
 	if at < 0 {
 		at, sh.layouts = len(sh.layouts), append(sh.layouts, &layout{data: data})
 	}
-	l = sh.layouts[at]
-	l.parent, l.user, l.users = parent, user, l.users+1
+	if l = sh.layouts[at]; l.users == 0 {
+		l.user = user
+	}
+	l.parent, l.users = parent, l.users+1
 	sh.mu.Unlock()
 	sh.removeLayouts()
 

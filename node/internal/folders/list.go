@@ -2,7 +2,6 @@ package folders
 
 import (
 	"bytes"
-	"context"
 	"encoding/hex"
 	"encoding/json"
 	"slices"
@@ -58,10 +57,9 @@ func (w *changesWriter) list(parts []taskpacks.File) *wire.ProgramFiles {
 }
 
 // saveList stores a list, and makes it and the parts of its save the changes of the attempt.
-func (u *Use) saveList(ctx context.Context, parts []taskpacks.File, list *wire.ProgramFiles) error {
-	_, call := useOf(ctx)
+func (u *Use) saveList(store taskpacks.Files, parts []taskpacks.File, list *wire.ProgramFiles) error {
 	text, _ := json.Marshal(list) // cannot fail
-	file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
+	file, err := store.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
 	if err == nil {
 		u.changes = append(parts, file)
 	}

@@ -86,7 +86,7 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 	if err != nil {
 		return nil, nil, asDiskFull(err)
 	}
-	if err := u.saveList(ctx, files, w.list(files)); err != nil {
+	if err := u.saveList(call.Files, files, w.list(files)); err != nil {
 		return nil, nil, err
 	}
 	u.savedState = state

@@ -107,8 +107,8 @@ func (u *Use) WorkDir() string { return u.version.head.Dir }
 func (u *Use) NewCopy(ctx context.Context) (_ taskpacks.FolderCopy, err error) {
 	root, user := u.version.head.Root, u.shelf.store.cfg.Sandbox.NewTaskUser()
 	if u.version.head.Proof != "" {
-		if u.task.Program {
-			err = u.saveList(ctx, nil, &wire.ProgramFiles{Root: root, Dir: u.WorkDir(), InPlace: true})
+		if call, _ := taskpacks.CallFrom(ctx); u.task.Program {
+			err = u.saveList(call.Files, nil, &wire.ProgramFiles{Root: root, Dir: u.WorkDir(), InPlace: true})
 		}
 		return inPlace{Path: root, User: uint32(user)}, err
 	}
