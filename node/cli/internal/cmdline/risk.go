@@ -50,6 +50,12 @@ func (t *Template) CodeWarning(number int, args []string) string {
 	return ""
 }
 
+// HidesFailure reports whether a command has a pipeline that succeeds although one of its first programs has failed.
+func HidesFailure(command string) bool {
+	bare := strings.ReplaceAll(innerString.ReplaceAllString(command, ""), "||", "")
+	return strings.Contains(bare, "|") && !strings.Contains(bare, "pipefail")
+}
+
 // suspects returns patterns for the arguments that are suspect in the last node, whose text has their mark.
 func suspects(stack []syntax.Node, mark string) (all []string) {
 	passed, goesOn := afterWords, false // for what is printed or stored, and whether something may read that

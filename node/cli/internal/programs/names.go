@@ -125,6 +125,9 @@ func (c commands) followPrograms(ctx context.Context, api *client.Client, task *
 			switch {
 			case r.Command == "":
 				return fmt.Errorf("--after %s: its last start must be `pytasks submit`, on upgraded nodes", r.Name)
+			case cmdline.HidesFailure(r.Command):
+				return fmt.Errorf("--after %s: its pipeline can hide a failure; "+
+					"submit it again with `set -o pipefail;` at the start of its line", r.Name)
 			case err != nil:
 				return fmt.Errorf("--after %s: %w", r.Name, err)
 			case t.Finished() && t.Status != "SUCCESS":

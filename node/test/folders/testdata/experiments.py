@@ -160,6 +160,15 @@ class Chains(Experiments):
         self.assertEqual(self.cli("submit", self.after("a"), "python", "pool.py"), "['a']\n")
         self.assertEqual(self.files(), {"x": "a"})
 
+    def test_a_pipeline_that_hides_a_failure(self):
+        for line, why in ("false | cat", "pipefail"), ("set -o pipefail; false | cat", "has not succeeded"):
+            self.cli("submit", "--run", self.run_of("a"), line, status=int(line.startswith("set")))
+            self.detach("b", "", self.after("a"), status=255)
+            self.assertIn(why, self.errors)
+        for line in "set -o pipefail; echo x | tee x", "false || echo 'a|b'":
+            self.cli("submit", "--run", self.run_of("a"), line)
+            self.assertEqual(self.cli("submit", self.after("a"), "cat x"), "x\n")
+
     def test_a_failure_and_a_wrong_name(self):
         release = self.hold("a")[1]
         self.detach("a", "print('of a'); write('half', ''); meet('a'); sys.exit(3)")
