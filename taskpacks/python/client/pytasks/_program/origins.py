@@ -336,9 +336,7 @@ class Origins:
 
     def is_defined_again(self, scope: Scope, name: str) -> bool:
         """Reports whether the main block has given a name of the import to another function, class or module."""
-        nodes = (node for top in self.source(scope).local for node in same_scope(top))
-        is_set = any(name == (getattr(node, "asname", "") or getattr(node, "name", "")) for node in nodes)
-        return is_set and is_code(scope.get(name))
+        return name in self.source(scope).defined_locally and is_code(scope.get(name))
 
     def environment_of(self, functions: list[types.FunctionType]) -> set[str]:
         """Returns the environment variables that some functions read by name."""

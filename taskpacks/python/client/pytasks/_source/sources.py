@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import linecache
 import os
 import re
@@ -119,6 +120,12 @@ class Source:
             self.bound |= bound_by(node)
             for name in bound_by(node) | changed_by(node):
                 self.makers.setdefault(name, []).append(node)
+
+    @functools.cached_property
+    def defined_locally(self) -> set[str]:
+        """The names that the main block gives to functions, classes and modules."""
+        nodes = (node for top in self.local for node in same_scope(top))
+        return {getattr(node, "asname", "") or getattr(node, "name", "") for node in nodes}
 
     def makers_of(self, name: str) -> list[ast.stmt]:
         """Returns the statements of the import that give a variable its value, or [] if it does not set it."""
