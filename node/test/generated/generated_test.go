@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 func TestGeneratedPrograms(t *testing.T) {
 	harness.SkipIfShort(t)
-	rounds := 56 // each kind of program meets each edit twice
+	rounds := 60 // after the first four, each kind of program meets each edit twice
 	if testing.Short() {
 		rounds = 4 // pools and tasks, each with and without a folder
 	}

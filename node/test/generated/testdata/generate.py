@@ -179,7 +179,9 @@ class Program:
         self.arguments: List[str] = []
         self.values: Dict[str, Value] = {}  # by the name of the function
 
-        holders = HOLDERS + self.random.sample(UNSENDABLE, 2) + [IN_CALL] * 2 * self.has_folder
+        # A pool analyses the program again for each new function. So the two pool programs of CI share the holders.
+        holders = {2: HOLDERS[::2], 4: HOLDERS[1::2]}.get(seed, HOLDERS)
+        holders = holders + self.random.sample(UNSENDABLE, 2) + [IN_CALL] * 2 * self.has_folder
         for holder in self.random.sample(holders, len(holders)):
             self.add(holder)
 
