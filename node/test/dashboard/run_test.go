@@ -81,7 +81,7 @@ func TestSubmittedProgram(t *testing.T) {
 }
 
 // hostileFiles writes pages and pictures whose scripts would note that they have run, and a log that grows.
-const hostileFiles = `script='localStorage.ran = 1; fetch("/ran")'
+const hostileFiles = `set -o pipefail; script='localStorage.ran = 1; fetch("/ran")'
 echo "<b id=injected>page</b><script>$script</script><img src=x onerror='$script'>" | tee report.html > page.png
 echo "$script" > code.js
 echo "<svg xmlns='http://www.w3.org/2000/svg' width='40' height='30' onload='$script'><script>$script</script></svg>" > plot.svg
