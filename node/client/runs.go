@@ -30,16 +30,11 @@ func (c *Client) Timeline(ctx context.Context, name string, query url.Values) (*
 func (c *Client) ReportRun(ctx context.Context, name string, report wire.RunReport) error {
 	err := c.exec(ctx, request{method: http.MethodPut, path: runPath(name), json: report, idempotent: true})
 	refused, ok := errors.AsType[*APIError](err)
-	if ok && refused.Status == http.StatusBadRequest && report.Program+report.Commit != "" {
-		report.Program, report.Commit = "", "" // nodes of 0.5.0 refuse these fields
+	if ok && refused.Status == http.StatusBadRequest && (report.Program+report.Commit != "" || report.Active) {
+		report.Program, report.Commit, report.Active = "", "", false // nodes of 0.5.0 refuse these fields
 		return c.ReportRun(ctx, name, report)
 	}
 	return err
-}
-
-// ReportFetched tells the cluster that the user has the output and the files of a run's program, given by its task.
-func (c *Client) ReportFetched(ctx context.Context, name, program string) error {
-	return c.ReportRun(ctx, name, wire.RunReport{Fetched: true, Program: program})
 }
 
 // ResumableTasks returns the caller's tasks in a run that have the option resume_keys, newest first.

@@ -330,7 +330,7 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 		s.start(in, r)
 		r.StartId, r.Commit = c.StartId, strings.Clone(c.Commit)
 	}
-	if !r.Program.Equal(p) {
+	if !r.Program.Equal(p) || p.Active { // a program repeats that as a sign of life
 		r.ChangedMs, r.EndedMs = in.Now, in.Clock
 	}
 	if r.Program = record.Detach(p); p.Parallel > 0 {

@@ -158,6 +158,18 @@ func TestRuns(t *testing.T) {
 		})
 	}
 
+	// All commands succeed, but nobody has received their output.
+	t.Run("killed after the last command was sent", func(t *testing.T) {
+		u := newGated(t, nodes, token)
+		cmd, _ := u.begin(2, "./work.sh {} out/{#}", ":::", "a", "wait")
+		name, last := u.newestRun(), tasksOf(t, node, "limit=1")[0].ID
+		check(t, cmd.Process.Kill())
+		_ = cmd.Wait()
+		close(u.gate)
+		node.WaitFinished(last, time.Minute)
+		u.wantRun(name, wire.RunRunning, wire.RunCounts{Total: 2, Done: 2}) // and STOPPED after the cluster's patience
+	})
+
 	t.Run("changes", func(t *testing.T) {
 		u := newGated(t, nodes, token)
 		command, want := "./work.sh a out/1; cat in", "a\nin\n"

@@ -222,6 +222,6 @@ func (r *run) receive(ctx context.Context, t *client.Task, when localfolder.Occa
 	}
 	marking, stop := context.WithTimeout(ctx, reportTime)
 	defer stop()
-	_ = r.API.ReportFetched(marking, t.Run, t.ID) // without it, the results only stay longer
+	_ = r.API.ReportRun(marking, t.Run, wire.RunReport{Fetched: true, Program: t.ID}) // or the results only stay longer
 	return nil
 }

@@ -2,10 +2,10 @@ package execrun
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -17,8 +17,11 @@ import (
 
 // This file tells the cluster and the terminal how far a run is.
 
-// reportTime limits the last report. Nothing but the counts on the dashboard depend on it.
+// reportTime limits the last report. Nothing but the run's status and counts depend on it.
 const reportTime = 3 * time.Second
+
+// renewal is how often a report is repeated, because the cluster takes a long silence for a kill.
+const renewal = 5 * time.Second
 
 // isNamed reports whether the user has named the run, so that it can be resumed.
 func (r *run) isNamed() bool { return r.Task.Run != "" }
@@ -41,11 +44,7 @@ func (r *run) chooseName(hasRuns bool) {
 	r.Bar.Show(r.meter, page)
 }
 
-func newName(label string) string {
-	var id [4]byte
-	_, _ = rand.Read(id[:]) // it never fails
-	return fmt.Sprintf("%s-%x", label, id)
-}
+func newName(label string) string { return fmt.Sprintf("%s-%08x", label, rand.Uint32()) }
 
 // startReports reports to the cluster what it cannot count, until stop is called. For a named run, it first marks
 // the start, and reads the earlier ones. If stop comes before all jobs have ended, it reports the others as dropped,
@@ -61,8 +60,8 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 		return now.Starts
 	}
 	if r.isNamed() {
-		sent.Total = len(r.jobs)
-		start := wire.RunReport{Start: true, Total: sent.Total, Commit: commitOf(ctx, r.Dir)}
+		sent = wire.RunReport{Total: len(r.jobs), Active: true}
+		start := wire.RunReport{Start: true, Total: sent.Total, Active: true, Commit: commitOf(ctx, r.Dir)}
 		if err := patiently(ctx, func() error { return r.API.ReportRun(ctx, r.name, start) }); err != nil {
 			return nil, fmt.Errorf("--run: %w", err)
 		}
@@ -71,13 +70,15 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 			return nil, fmt.Errorf("--run: read the earlier starts: %w", err)
 		}
 	}
-	began := time.Now()
-	send := func(ctx context.Context, isLast bool) {
+	began, sentAt := time.Now(), time.Now()
+	send := func(sending context.Context, isLast bool) {
 		report := r.currentReport(isLast)
+		report.Active = !isLast || r.isNamed() && ctx.Err() != nil // after Ctrl-C, its commands go on
 		timed := report
 		timed.Seconds = time.Since(began).Seconds()
-		if report != sent && r.API.ReportRun(ctx, r.name, timed) == nil { // otherwise, the next one makes up for it
-			sent = report
+		isDue := report != sent || time.Since(sentAt) > renewal
+		if isDue && r.API.ReportRun(sending, r.name, timed) == nil { // otherwise, the next one makes up for it
+			sent, sentAt = report, time.Now()
 		}
 	}
 	// A report that is under way must end before the last one starts, or it could replace that.

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+import time
 import unittest
 from urllib.parse import quote
 
@@ -262,6 +263,14 @@ class Gone(Waiting):
         for path in paths:
             until(lambda: api("GET", path)["status"] != "RUNNING")
         self.assertEqual([api("GET", path)["status"] for path in paths], ["STOPPED"] * len(paths))
+
+    def test_a_long_wait_for_the_next_item_is_no_stop(self) -> None:
+        items = "(n for n in range(2) if not n or time.sleep(100))"
+        running = self.waiting("list(pytasks.Pool(run=RUN).imap(compute, %s))" % items, 1)
+        self.seen.go_on.set()
+        until(lambda: self.tasks("&status=SUCCESS") == 1)
+        time.sleep(35)  # more than the cluster's patience
+        self.assertEqual((api("GET", self.path())["status"], running.poll()), ("RUNNING", None))
 
 
 class EachWayAhead(Waiting):

@@ -30,7 +30,7 @@ EVERY = 1.0  # between two requests of the same kind, in seconds
 STALLED = 5.0  # after so many seconds without an outcome, the display says why
 WARN_AFTER = 3.0  # a shorter run says only at its end that it has computed calls again, in seconds
 PAUSE = 3.0  # a program that has had no calls for less is probably between two rounds of a loop, in seconds
-RENEW = 5.0  # between two reports of a program that holds calls back, in seconds; the cluster believes one for 15
+RENEW = 5.0  # between two reports of an active program, in seconds; the cluster believes its wishes for 15
 ASK_AGAIN = 15.0  # whether a cluster has runs, in seconds
 
 asked: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()  # when it said no; infinite after a yes
@@ -242,7 +242,8 @@ class Run(Meter):
     def is_due(self) -> bool:
         """Reports whether the cluster lacks something. It needs no report about a short run without incidents."""
         report = self.to_report()
-        is_known = report == self.reported and ("parallel" not in report or time.monotonic() - self.reported_at < RENEW)
+        expires = "parallel" in report or "active" in report
+        is_known = report == self.reported and (not expires or time.monotonic() - self.reported_at < RENEW)
         if not self.reports or is_known or not (self.planned or self.plans):
             return False
         return self.reported is not None or self.is_busy() or any(list(report.values())[1:])
@@ -376,5 +377,4 @@ def say_reused(result: object = None) -> None:
                     finish()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=tracker.after_fork)
+runtime.register_at_fork(after_in_child=tracker.after_fork)
