@@ -307,5 +307,4 @@ def start_again() -> None:
 
 
 atexit.register(save_all)
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=start_again)
+runtime.register_at_fork(after_in_child=start_again)

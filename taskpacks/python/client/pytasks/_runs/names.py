@@ -105,6 +105,5 @@ def after_fork() -> None:
                 one.earlier.lock = threading.Lock()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=after_fork)
+runtime.register_at_fork(after_in_child=after_fork)
 run.__module__ = "pytasks"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import functools
 import linecache
 import os
 import re
@@ -113,6 +112,8 @@ class Source:
         self.local = [inner for node in guarded for inner in node.body] if is_imported else body
         if is_imported and scope["__name__"] != "__main__":
             self.local = []
+        nodes = (node for top in self.local for node in same_scope(top))  # of def, class and import
+        self.defined_locally = {getattr(node, "asname", "") or getattr(node, "name", "") for node in nodes}
         self.makers: dict[str, list[ast.stmt]] = {}  # the imported statements that set or change each variable
         self.bound: set[str] = set()
         self.constants: dict[str, object] = {}  # for constants.py; a large table takes long to evaluate
@@ -120,12 +121,6 @@ class Source:
             self.bound |= bound_by(node)
             for name in bound_by(node) | changed_by(node):
                 self.makers.setdefault(name, []).append(node)
-
-    @functools.cached_property
-    def defined_locally(self) -> set[str]:
-        """The names that the main block gives to functions, classes and modules."""
-        nodes = (node for top in self.local for node in same_scope(top))
-        return {getattr(node, "asname", "") or getattr(node, "name", "") for node in nodes}
 
     def makers_of(self, name: str) -> list[ast.stmt]:
         """Returns the statements of the import that give a variable its value, or [] if it does not set it."""
