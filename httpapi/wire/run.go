@@ -98,7 +98,7 @@ type RunReport struct {
 
 	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
 	Parallel   int            `json:"parallel,omitempty" doc:"How many tasks it would have in the cluster at once if the nodes had room; 0 if it holds none back for that reason. Its unsent calls then count for fleets and in pytasks_resource_demand, for 15 s. Ignored below cluster level 6."`
-	Active     bool           `json:"active,omitempty" doc:"It has yet to see its calls end, so more may follow. Unless a later report takes that back, the run ends as STOPPED. Ignored below cluster level 6."`
+	Active     bool           `json:"active,omitempty" doc:"It has yet to see its calls end, so more may follow. Repeat it every few seconds: after 30 s without a report that repeats it or takes it back, a run without unfinished tasks is STOPPED. Ignored below cluster level 6."`
 	Fetched    bool           `json:"fetched,omitempty" doc:"The user has all results of this named run. Without other fields, the last report stays. Ignored while the run has unfinished tasks, and below cluster level 5. A new start or task takes it back."`
 	Program    string         `json:"program,omitempty" doc:"With fetched: the id of the submitted program whose output and files the user has. Other programs and later starts stay unfetched. Ignored below cluster level 6."`
 }
