@@ -4,13 +4,12 @@ package commands
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"os/exec"
 	"os/signal"
 	"runtime"
 	"syscall"
-
-	"pytasks/cluster/disk"
 )
 
 // terminalDevice can be opened only if the process has a terminal.
@@ -22,7 +21,13 @@ const thenCommand = "; "
 func notifyResize(resized chan<- os.Signal) { signal.Notify(resized, syscall.SIGWINCH) }
 
 // syncDir makes a new name in a folder survive a crash.
-func syncDir(path string) error { return disk.SyncDir(path) }
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
 
 // openInBrowser opens a file or a URL with a program. An empty one means the system's default.
 func openInBrowser(program, target string) error {
