@@ -4,6 +4,7 @@ import contextlib
 import glob
 import json
 import os
+import threading
 import time
 import unittest
 import unittest.mock
@@ -47,7 +48,8 @@ def mark_of(array):
 
 
 def delete(path):
-    os.remove(path)
+    with contextlib.suppress(FileNotFoundError):  # its node may have removed it
+        os.remove(path)
 
 
 def damage(path):
@@ -75,17 +77,17 @@ class LossTest(unittest.TestCase):
     @contextlib.contextmanager
     def before(self, owner, name, fault=delete, first=lambda *args: None, repeats=1):
         """Applies a fault to all ephemeral values before the first call of a function that has some."""
-        real, hit = getattr(owner, name), []
+        real, hit, lock = getattr(owner, name), [], threading.Lock()
         for path in ephemeral_files():  # of earlier tests
-            with contextlib.suppress(FileNotFoundError):
-                os.remove(path)
+            delete(path)
 
         def patched(*args):
-            if not hit:
-                first(*args)
-                hit.extend(ephemeral_files())
-                for path in hit:
-                    fault(path)
+            with lock:  # several threads download
+                if not hit:
+                    first(*args)
+                    hit.extend(ephemeral_files())
+                    for path in hit:
+                        fault(path)
             return real(*args)
 
         with unittest.mock.patch.object(owner, name, patched):
