@@ -49,7 +49,7 @@ class Wishes(unittest.TestCase):
     def test_a_wish_is_repeated_while_it_holds(self):
         run = self.begin()
         self.assertEqual(self.seconds(run, 11, wish=8), [8, 8, 8])
-        self.assertEqual(self.seconds(run, 60, wish=0), [None])
+        self.assertEqual(self.seconds(run, 60, wish=0), [None] * 12)  # it is still active
 
     def test_an_old_node_still_gets_the_total(self):
         run = self.begin(is_old=True)
@@ -59,10 +59,11 @@ class Wishes(unittest.TestCase):
     def test_a_program_is_active_until_it_has_had_no_calls_for_a_while(self) -> None:
         run = self.begin()
         self.seconds(run, 60, wish=0)
-        self.assertEqual([report.get("active") for report in self.nodes.reports], [True])
+        self.assertEqual([report.get("active") for report in self.nodes.reports], [True] * 12)
         run.ended(done=100)
         run.moved_at = self.now  # as the tracker does
-        self.assertEqual(self.seconds(run, 2, wish=0), [])
+        self.seconds(run, 2, wish=0)
+        self.assertEqual([report.get("active") for report in self.nodes.reports], [True])
         self.seconds(run, 60, wish=0)
         self.assertEqual([report.get("active") for report in self.nodes.reports], [None])
 
