@@ -68,9 +68,7 @@ def wait_at_exit() -> None:
     atexit.register(at_exit)
 
 
-try:  # where concurrent.futures waits: before all functions of atexit, and also in a process of multiprocessing
-    getattr(threading, "_register_atexit")(at_exit)
-except AttributeError:
-    pass  # Python 3.8
+# Where concurrent.futures waits: before all functions of atexit, and also in a process of multiprocessing.
+getattr(threading, "_register_atexit", lambda hook: None)(at_exit)  # Python 3.8 lacks it
 submitter.before_flush.append(before_flush)
 runtime.register_at_fork(after_in_child=unsent.clear)

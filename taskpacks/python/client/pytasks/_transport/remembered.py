@@ -109,10 +109,9 @@ def running_dev() -> str:
     import fcntl
 
     for name in sorted(name for name in os.listdir(folder) if name.startswith("dev-")):
-        with contextlib.suppress(OSError):  # the node has just stopped
-            with open(os.path.join(folder, name), "rb") as file:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    return file.read(MAX_FILE).decode()
+        with contextlib.suppress(OSError), open(os.path.join(folder, name), "rb") as file:  # its node may have stopped
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return file.read(MAX_FILE).decode()
     return ""
